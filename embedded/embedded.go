@@ -43,8 +43,8 @@ type Config struct {
 	// process cannot become the leader while Dir is not writable. The default is the directory "jetbox-data".
 	Dir string
 	// Advertise is the host and port at which other machines reach the NATS server of this process, such as
-	// 10.0.0.5:4222. The connections are encrypted. If Advertise is empty, all processes must run on one machine, and
-	// the server listens on a free port of the loopback interface.
+	// 10.0.0.5:4222. The connections are encrypted. If Advertise is empty, the server listens on a free port of the loopback
+	// interface. A process that cannot reach the server directly connects to it through Postgres, which is slower.
 	Advertise string
 	// NATSURL is the address of an external NATS, or several addresses separated by commas. If it is set, no NATS server is
 	// embedded, and Dir and Advertise are ignored.

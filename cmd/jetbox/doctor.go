@@ -121,7 +121,7 @@ func unreachableNATS(err error) doctor.Finding {
 	case errors.Is(err, locate.ErrNoLeader):
 		return doctor.Finding{Level: doctor.Warning, Check: "nats", Found: "NATS was not checked, because " + err.Error(), Fix: "follow the advice in the finding"}
 	case errors.Is(err, locate.ErrLeader):
-		return mistake("nats", err, "start jetbox up if it has stopped; if it runs on another machine, start it with --advertise")
+		return mistake("nats", err, "start jetbox up if it has stopped, and otherwise check its log")
 	case errors.Is(err, locate.ErrOverridden):
 		return mistake("nats", err, "unset NATS_URL")
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/fleet"
 	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/internal/words"
@@ -44,7 +45,8 @@ type statusReport struct {
 	Repairs   []operator.Repair       `json:"published_again"` // in the last day: a stream had lost it, or the database had moved
 
 	Subscriptions []outbox.SubscriptionStatus `json:"subscriptions"`
-	Queues        []queueReport               `json:"queues"` // empty unless jetbox.yaml has several queues
+	Queues        []queueReport               `json:"queues"`    // empty unless jetbox.yaml has several queues
+	Processes     []fleet.Process             `json:"processes"` // empty with an external NATS
 }
 
 // most is how many messages at work, and how many schedules, status shows.
@@ -122,7 +124,7 @@ func (c statusCommand) once(ctx context.Context, w console, conn *pgx.Conn, plac
 }
 
 func readStatus(ctx context.Context, conn *pgx.Conn, f holdups.Facts) (statusReport, error) {
-	var errs [6]error
+	var errs [7]error
 	errs[5] = f.ReadActivity(ctx, conn)
 	r := statusReport{ // no list is null in JSON
 		Outbox: outboxReport{f.Outbox, f.Outbox.OldestPendingAge.Seconds()}, Inbox: []consumerReport{}, Queues: []queueReport{},
@@ -134,6 +136,7 @@ func readStatus(ctx context.Context, conn *pgx.Conn, f holdups.Facts) (statusRep
 	r.Schedules, errs[1] = operator.ListRepeating(ctx, conn, "", most)
 	r.AtWork, errs[2] = message.ListAtWork(ctx, conn, most)
 	r.Awaited, errs[3] = message.ListAwaited(ctx, conn, most)
+	r.Processes, errs[6] = fleet.Processes(ctx, conn)
 	in, err := inspect.ReadInboxStatus(ctx, conn)
 	r.Capped, errs[4] = in.Capped, err
 	for _, c := range in.Consumers {
@@ -166,6 +169,11 @@ func (r statusReport) print(w io.Writer, now time.Time, f upDatabaseFlags, c con
 	}
 	if len(r.Queues) == 0 || c.Consumer != "" {
 		_, _ = fmt.Fprintln(table, "workers\t"+r.Broker.workers(r.Jobs))
+	}
+	if len(r.Processes) > 1 {
+		writeRows(table, "\nPROCESS\tROUTE TO THE LEADER", r.Processes, func(p fleet.Process) string {
+			return harmless(p.Name) + "\t" + harmless(string(p.Route))
+		})
 	}
 	writeRows(table, "\nQUEUE\tCONSUMER\tWORKERS", r.Queues, func(q queueReport) string {
 		return q.Queue + "\t" + q.Consumer + "\t" + q.workers(r.Jobs)

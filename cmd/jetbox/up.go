@@ -38,7 +38,7 @@ type upCommand struct {
 	apiFlags
 	queueFlags
 	DataDir   string `placeholder:"jetbox-data" help:"Directory in which the private Postgres and NATS servers store their data (JETBOX_DATA_DIR)."`
-	Advertise string `placeholder:"HOST:PORT" help:"Address at which processes on other machines with the same DATABASE_URL can reach the embedded NATS server (JETBOX_ADVERTISE). With auto, it is the address from which this process reaches Postgres. Without it, all processes must run on this machine."`
+	Advertise string `placeholder:"HOST:PORT" help:"Address at which processes on other machines with the same DATABASE_URL can reach the embedded NATS server (JETBOX_ADVERTISE). With auto, it is the address from which this process reaches Postgres. Without it, they reach the server through Postgres, which is slower."`
 	Stdio     bool   `help:"Exchange the configuration, jobs and results with the parent process as JSON lines. The packages for Node and Python use this flag."`
 }
 

@@ -20,6 +20,9 @@ type address struct {
 
 func (a address) login() Login {
 	scheme, host, _ := strings.Cut(a.URL, "://")
+	if scheme == "nats" { // the server listens only on the loopback interface, where TLS is optional
+		a.Certificate = ""
+	}
 	return Login{URL: scheme + "://" + a.Token + "@" + host, Certificate: a.Certificate}
 }
 
@@ -40,7 +43,7 @@ func (c Config) once(ctx context.Context, run func(*pgx.Conn) error) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }() // the statement has already finished
+	defer func() { _ = database.Close(ctx, conn) }() // the statement has already finished
 	return run(conn)
 }
 

@@ -6,6 +6,9 @@
 // leader, and the workers move to its server. The old server's messages are still in the outbox, and the new leader
 // republishes the unfinished ones.
 //
+// A process that cannot dial the leader's server carries the same TLS connection through Postgres, using package tunnel. Each
+// member's tunnel endpoint is named after its certificate.
+//
 // The address is valid only while the leader's process is connected to the same database, so a copy of the database
 // never uses the original's server. A process whose server cannot store messages does not become the leader.
 //
@@ -16,7 +19,10 @@ package fleet
 
 import (
 	"context"
+	"errors"
 	"log/slog"
+	"net"
+	"strings"
 	"sync"
 	"time"
 
@@ -24,6 +30,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/fleet/tunnel"
 	"github.com/jetboxhq/jetbox/internal/natsserver"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
@@ -38,8 +45,8 @@ type Config struct {
 	Owner string
 	// Dir is the directory for the server's streams, port and token.
 	Dir string
-	// Advertise is the host and port at which the members on other machines reach the server. Empty means that all members are
-	// on this machine, and the server listens only on the loopback interface. An IP address without a port means any free port.
+	// Advertise is the host and port at which the members on other machines reach the server. If it is empty, the server listens
+	// only on the loopback interface, and they reach it through Postgres. An IP address without a port means any free port.
 	Advertise string
 	Logger    *slog.Logger
 	// Moved is called when the streams have moved to another server. It may be nil.
@@ -57,6 +64,9 @@ type Member struct {
 	cfg    Config
 	server *natsserver.Disposable
 	own    address
+	tunnel *tunnel.Endpoint
+	// retryDirect is how often the direct route is tried while connections go through Postgres.
+	retryDirect time.Duration
 	// outOfReach is how long Dial tries the leader's address before reporting it as unreachable.
 	outOfReach time.Duration
 	// handOverTimeout is how long a leader that is stopping waits for its successor.
@@ -66,21 +76,21 @@ type Member struct {
 	at     address         // the leader's address, or zero if it is not known yet
 	here   context.Context // cancelled when the leader's address changes
 	move   context.CancelFunc
-	conns  map[*nats.Conn]bool // the open connections to the leader's server
-	ending bool                // the process is shutting down, so its connections no longer follow the leader
+	conns  map[*nats.Conn]Route // the open connections to the leader's server
+	route  Route                // empty until this process has connected to the leader's server
+	ending bool                 // the process is shutting down, so its connections no longer follow the leader
 	// unreachable is why this process cannot connect to the leader's address. It is nil until the failure has lasted for
 	// outOfReach.
 	unreachable error
 
-	cutOff  chan complaints // carries the number of members that cannot reach this server, from the follow loop to Lead
-	changed chan struct{}   // signals the report loop that the member's problem may have changed
+	changed chan struct{} // signals the report loop that the member's route or problem may have changed
 }
 
 // New returns a member. It does no I/O.
 func New(cfg Config) *Member {
 	m := &Member{
-		cfg: cfg, outOfReach: outOfReach, handOverTimeout: 5 * time.Second,
-		conns: map[*nats.Conn]bool{}, cutOff: make(chan complaints, 1), changed: make(chan struct{}, 1),
+		cfg: cfg, outOfReach: outOfReach, handOverTimeout: 5 * time.Second, retryDirect: time.Minute,
+		conns: map[*nats.Conn]Route{}, changed: make(chan struct{}, 1),
 	}
 	m.here, m.move = context.WithCancel(context.Background())
 	return m
@@ -89,6 +99,9 @@ func New(cfg Config) *Member {
 // Start starts the member's server. If the disk is full, Run starts the server later. The caller must call Close.
 func (m *Member) Start() (err error) {
 	m.server, m.own, err = startServer(m.cfg)
+	m.tunnel = tunnel.New(m.own.Certificate, func() (net.Conn, error) {
+		return direct(context.Background())(strings.TrimPrefix(m.loopback().URL, "nats://"))
+	})
 	return err
 }
 
@@ -104,7 +117,9 @@ func (m *Member) Login() Login {
 }
 
 // Close stops the member's server.
-func (m *Member) Close() error { return m.server.Close() }
+func (m *Member) Close() error {
+	return errors.Join(m.tunnel.Close(context.Background(), nil), m.server.Close())
+}
 
 // Run calls do. While do runs, Run follows the leader and restarts the member's server if its store fails. If this process
 // is the leader when do returns, Run waits until another process has taken over, so that no worker loses its server.
@@ -116,7 +131,10 @@ func (m *Member) Run(ctx context.Context, do func(context.Context) error) error 
 	background.Go(func() { m.follow(following) })
 	background.Go(func() { m.report(following) })
 	background.Go(func() { m.server.Run(following, func() { wait.Signal(m.changed) }) })
+	working, finish := context.WithCancel(ctx)
+	background.Go(func() { m.preferDirect(working) })
 	err := do(ctx)
+	finish()
 	m.settle()
 	m.handOver(following)
 	stop()

@@ -21,7 +21,8 @@ const pollEvery = 30 * time.Second
 // discards the leader's address.
 const rejoinTime = 3 * time.Second
 
-// follow keeps m.at up to date until ctx is done. While Postgres is unavailable, the last known address stays in use.
+// follow keeps m.at up to date and carries the tunnel until ctx is done. While Postgres is unavailable, the last known
+// address stays in use.
 func (m *Member) follow(ctx context.Context) {
 	for ctx.Err() == nil {
 		if err := m.listen(ctx); ctx.Err() == nil {
@@ -45,6 +46,9 @@ func (m *Member) listen(ctx context.Context) error {
 	}
 	// The error is ignored, because the connection has no open transaction.
 	defer func() { _ = database.Close(ctx, conn) }()
+	if err := m.tunnel.Listen(ctx, conn); err != nil { // before the lock makes this process's address visible
+		return err
+	}
 	if err := database.Exec(ctx, conn, "join the fleet", joinSQL, m.own.lockName(), appName); err != nil {
 		return err
 	}
@@ -52,7 +56,7 @@ func (m *Member) listen(ctx context.Context) error {
 		return err
 	}
 	for joined := time.Now(); ; {
-		at, cutOff, err := readAddress(ctx, conn)
+		at, err := readAddress(ctx, conn)
 		if err != nil {
 			return err
 		}
@@ -62,29 +66,23 @@ func (m *Member) listen(ctx context.Context) error {
 		} else {
 			m.setAddress(at)
 		}
-		if cutOff > 0 && at.Owner == m.cfg.Owner {
-			select {
-			case <-m.cutOff: // replace a count that Lead has not read yet
-			default:
-			}
-			m.cutOff <- complaints{epoch: at.Epoch, n: cutOff}
-		}
-		if _, err := database.AwaitNotification(ctx, conn, next); err != nil {
+		if err := m.tunnel.Carry(ctx, conn, next); ctx.Err() != nil {
+			return m.tunnel.Close(ctx, conn)
+		} else if err != nil {
 			return err
 		}
 	}
 }
 
-const addressSQL = `SELECT epoch, owner, url, relay_token, certificate, cardinality(cut_off) FROM jetbox.live_broker`
+const addressSQL = `SELECT epoch, owner, url, relay_token, certificate FROM jetbox.live_broker`
 
-// readAddress returns the leader's address, and how many members have reported it as unreachable. The address is zero if
-// no leader is connected to this database.
-func readAddress(ctx context.Context, conn *pgx.Conn) (at address, cutOff int, err error) {
-	err = conn.QueryRow(ctx, addressSQL).Scan(&at.Epoch, &at.Owner, &at.URL, &at.Token, &at.Certificate, &cutOff)
+// readAddress returns the leader's address, which is zero if no leader is connected to this database.
+func readAddress(ctx context.Context, conn *pgx.Conn) (at address, err error) {
+	err = conn.QueryRow(ctx, addressSQL).Scan(&at.Epoch, &at.Owner, &at.URL, &at.Token, &at.Certificate)
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
-		return address{}, 0, fmt.Errorf("read the leader's address: %w", err)
+		return address{}, fmt.Errorf("read the leader's address: %w", err)
 	}
-	return at, cutOff, nil
+	return at, nil
 }
 
 // setAddress records the leader's address, and closes the connections to a server that no longer has the streams.
@@ -97,7 +95,7 @@ func (m *Member) setAddress(at address) {
 		if at.lockName() == m.at.lockName() && at.Epoch == m.at.Epoch+1 {
 			conns = nil
 		} else {
-			m.conns = map[*nats.Conn]bool{}
+			m.conns, m.route = map[*nats.Conn]Route{}, ""
 		}
 		m.move()
 		m.at, m.unreachable = at, nil

@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,11 +31,14 @@ ON CONFLICT (name) DO UPDATE SET seen_at = clock_timestamp(), details = excluded
 	withdrawSQL = `DELETE FROM jetbox.daemon WHERE name = $1`
 )
 
-// report keeps the member's current problem in jetbox.daemon until ctx is done. A healthy member sends no query.
+// report keeps the member's route in jetbox.broker_route, and its current problem in jetbox.daemon, until ctx is done. A healthy
+// member sends no query while its route stays the same.
 func (m *Member) report(ctx context.Context) {
 	var written string
 	var writtenAt time.Time
+	var recorded routeRow
 	for ctx.Err() == nil {
+		recorded = m.writeRoute(ctx, recorded)
 		if problem := m.problem(); problem != written || problem != "" && time.Since(writtenAt) > reportEvery {
 			if m.writeProblem(problem) {
 				written, writtenAt = problem, time.Now()
@@ -51,6 +55,35 @@ func (m *Member) report(ctx context.Context) {
 	}
 }
 
+type routeRow struct {
+	epoch int64
+	route Route
+}
+
+const routeSQL = `
+INSERT INTO jetbox.broker_route (epoch, owner, route, lock_key) VALUES ($1, $2, $3, hashtext($4))
+ON CONFLICT (epoch, owner) DO UPDATE SET route = excluded.route, lock_key = excluded.lock_key`
+
+// writeRoute stores the member's route if it differs from the recorded one, and returns what is recorded afterwards.
+func (m *Member) writeRoute(ctx context.Context, recorded routeRow) routeRow {
+	m.mu.Lock()
+	row := routeRow{m.at.Epoch, m.route}
+	m.mu.Unlock()
+	if row == recorded || row.route == "" {
+		return recorded
+	}
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	err := m.cfg.once(ctx, func(conn *pgx.Conn) error {
+		return database.Exec(ctx, conn, "record the route", routeSQL, row.epoch, m.cfg.Owner, row.route, m.own.lockName())
+	})
+	if err != nil {
+		m.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "cannot record the route to the leader, will retry", slog.Any("error", err))
+		return recorded
+	}
+	return row
+}
+
 // problem returns what an operator should know about this member, or "" if it is healthy.
 func (m *Member) problem() string {
 	m.mu.Lock()
@@ -59,7 +92,7 @@ func (m *Member) problem() string {
 	if own == nil {
 		own = m.server.RecentError()
 	}
-	if err := errors.Join(own, m.unreachable); err != nil {
+	if err := errors.Join(own, cmp.Or(m.tunnel.Trouble(), m.unreachable)); err != nil {
 		return err.Error()
 	}
 	return ""
@@ -85,8 +118,8 @@ func (m *Member) writeProblem(problem string) bool {
 	return err == nil
 }
 
-const advertiseAdvice = "processes on different machines or in different containers each need --advertise HOST:PORT " +
-	"(JETBOX_ADVERTISE, or Advertise in package embedded), with an address at which the other processes can reach them"
+const advertiseAdvice = "check the leader's log, upgrade the leader if it runs an older release, or give it an address that this " +
+	"process can reach with --advertise HOST:PORT (JETBOX_ADVERTISE, or Advertise in package embedded)"
 
 // reportUnreachable records that dialing the leader at an address has been failing for several seconds. It does so once for
 // each address, and only if Postgres confirms that the leader is still connected.
@@ -100,16 +133,9 @@ func (m *Member) reportUnreachable(ctx context.Context, at address, cause error)
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	err := m.cfg.once(ctx, func(conn *pgx.Conn) error {
-		current, _, err := readAddress(ctx, conn)
+		current, err := readAddress(ctx, conn)
 		if err != nil || current != at {
 			return err
-		}
-		// A process that listens only on the loopback interface would be no better as the leader, so it does not ask the
-		// leader to step down.
-		if m.cfg.Advertise != "" {
-			if err := database.Exec(ctx, conn, "report the leader as unreachable", complainSQL, at.Epoch, m.cfg.Owner); err != nil {
-				return err
-			}
 		}
 		problem := fmt.Errorf("this process cannot reach the NATS server of the leader %s (%w): %s", at.Owner, cause, advertiseAdvice)
 		if m.setUnreachable(at, problem) {
@@ -121,11 +147,6 @@ func (m *Member) reportUnreachable(ctx context.Context, at address, cause error)
 		m.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "cannot report that the leader is unreachable, will retry", slog.Any("error", err))
 	}
 }
-
-const complainSQL = `
-WITH complained AS (
-	UPDATE jetbox.broker SET cut_off = cut_off || $2::text WHERE epoch = $1 AND $2 <> ALL (cut_off) RETURNING epoch)
-SELECT pg_notify('jetbox_broker', '') FROM complained`
 
 // setUnreachable records the problem, and reports whether it is new.
 func (m *Member) setUnreachable(at address, problem error) bool {

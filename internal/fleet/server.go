@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"cmp"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -28,6 +29,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/datadir"
 	"github.com/jetboxhq/jetbox/internal/natsserver"
 	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 // startServer starts a server and returns it with its address.
@@ -48,13 +50,17 @@ func startServer(cfg Config) (*natsserver.Disposable, address, error) {
 			return nil, address{}, err
 		}
 	}
-	if host != "" {
-		var settings *tls.Config
-		if settings, own.Certificate, err = newCertificate(host); err != nil {
-			return nil, address{}, err
-		}
-		tune = append(tune, func(o *server.Options) { o.Host, o.TLS, o.TLSConfig = "0.0.0.0", true, settings })
+	var settings *tls.Config
+	if settings, own.Certificate, err = newCertificate(cmp.Or(host, "localhost")); err != nil {
+		return nil, address{}, err
 	}
+	tune = append(tune, func(o *server.Options) {
+		// Even a server on the loopback interface offers TLS, for the connections that come through Postgres.
+		o.TLSConfig, o.AllowNonTLS, o.TLSTimeout = settings, host == "", wait.MaxSilence.Seconds()
+		if host != "" {
+			o.Host, o.TLS = "0.0.0.0", true
+		}
+	})
 	s, err := natsserver.StartDisposable(natsserver.DisposableConfig{Dir: dir, Port: port, Tune: tune, Restore: saveToken, Logger: cfg.Logger})
 	if err != nil {
 		return nil, address{}, err
@@ -128,6 +134,7 @@ func (m *Member) claimStore() error {
 // loopback returns the address at which this process reaches its own server.
 func (m *Member) loopback() address {
 	at := m.own
+	at.Certificate = m.own.login().Certificate
 	at.URL = "nats://" + net.JoinHostPort("127.0.0.1", strconv.Itoa(m.server.Port()))
 	return at
 }

@@ -26,4 +26,11 @@ FROM jetbox.broker b,
 	LATERAL (SELECT EXISTS (SELECT FROM member_lock l WHERE l.objid = hashtext(b.owner || b.url || b.token || b.certificate)::oid) AS locked) leader
 WHERE b.url = '' OR leader.locked;
 
-GRANT SELECT ON jetbox.live_broker TO jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator;
+-- live_route says how each running process reaches the current leader's server.
+CREATE OR REPLACE VIEW jetbox.live_route AS
+SELECT r.owner, r.route FROM jetbox.broker_route r JOIN jetbox.broker b USING (epoch)
+WHERE r.lock_key::oid IN (
+	SELECT l.objid FROM pg_locks l JOIN pg_database d ON d.oid = l.database
+	WHERE d.datname = current_database() AND l.locktype = 'advisory' AND l.classid = 1784832610 AND l.objsubid = 2 AND l.granted);
+
+GRANT SELECT ON jetbox.live_broker, jetbox.live_route TO jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator;

@@ -240,7 +240,7 @@ func (f Facts) broker() []Holdup {
 		return nil // the relay's problem is reported instead, because an embedded server needs a working relay
 	case f.Embedded:
 		h.What = "The embedded NATS server of the leader, " + f.Outbox.Leader + ", is unreachable."
-		h.Next = "Make sure that another jetbox up is running to take over. If the leader is on another machine, start it with --advertise"
+		h.Next = "Make sure that another jetbox up is running to take over, and check the leader's log"
 	case strings.Contains(strings.ToLower(f.NATS), "authorization"):
 		h.What, h.Next = "NATS rejected the credentials.", "Set valid NATS credentials with NATS_USER, NATS_CREDS or NATS_NKEY"
 	}
