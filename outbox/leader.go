@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
@@ -97,7 +98,7 @@ func (l *leader) lead(ctx context.Context) (err error) {
 	if l.lease.Rules.Load() == nil {
 		return errors.New("jetbox.subject is locked, and the relay cannot guarantee ordering without reading its rules")
 	}
-	l.cfg.Logger.LogAttrs(ctx, slog.LevelInfo, "relay became the leader", slog.String("owner", l.cfg.Owner), slog.Int64("epoch", l.lease.Epoch))
+	l.cfg.Logger.LogAttrs(ctx, slog.LevelInfo, "relay became the leader", slog.String("owner", l.cfg.Owner))
 	l.health.recover("")
 	return l.Run(ctx)
 }
@@ -193,10 +194,6 @@ func (l *leader) assemble(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	turnsConn, err := l.Open(ctx, "turns", postgres.ReaderSettings)
-	if err != nil {
-		return err
-	}
 	l.bell = doorbell.New(bell, l.cfg.FallbackPoll, l.m.Wakeup, l.lease.Wake)
 	l.bell.CommitTime = l.lease.CommitTime
 	if err := l.cfg.recordImports(ctx, conn); err != nil {
@@ -209,9 +206,12 @@ func (l *leader) assemble(ctx context.Context) error {
 	}
 	l.streams = declared.New(l.cfg.Streams)
 	l.owner = &ownership.Owner{NC: l.nc, JS: l.js, Streams: l.streams, OwnBroker: l.cfg.OwnBroker, Log: l.cfg.Logger, Busy: l.health.fail}
-	l.giver = &turns.Giver{Conn: turnsConn, JS: l.js, Streams: l.streams, Standby: l.cfg.PublishAfterStandby, Waiting: l.waiting, Log: l.cfg.Logger, Rules: &l.lease.Rules}
+	conns := turns.Connections{Shared: conn, InUse: semaphore.NewWeighted(1), Open: func(ctx context.Context) (*pgx.Conn, error) {
+		return l.connect(ctx, "turns", postgres.ReaderSettings)
+	}}
+	l.giver = &turns.Giver{Connections: conns, JS: l.js, Streams: l.streams, Standby: l.cfg.PublishAfterStandby, Waiting: l.waiting, Log: l.cfg.Logger, Rules: &l.lease.Rules}
 	l.upkeep = &upkeep{
-		conn: conn, js: l.js, cfg: l.cfg, m: l.m, streams: l.streams, owner: l.owner,
+		conn: conn, inUse: conns.InUse, js: l.js, cfg: l.cfg, m: l.m, streams: l.streams, owner: l.owner,
 		settings: &settings{program: l.program, leader: l.cfg.Owner, conn: conn, log: l.cfg.Logger},
 		losses:   repair.Losses{JS: l.js, OwnBroker: l.cfg.OwnBroker, Log: l.cfg.Logger, Metrics: l.m},
 		comparison: &repair.Comparison{

@@ -64,10 +64,27 @@ func (l *leader) publishTo(ctx, work context.Context, s *declared.Stream) error 
 		case errors.Is(err, lease.ErrFenced), errors.Is(err, publish.ErrLimitRaised):
 			return err
 		case errors.Is(err, ledger.ErrRewound): // the next pipeline starts at the ledger's new position
+		case route.IsFull(err) && l.isDraining(ctx, s):
+			l.health.recover(s.Config.Name)
+			l.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "waiting for the workers to make room in a full stream", slog.Any("error", err))
+			wait.Sleep(ctx, time.Second)
 		case !l.health.pauseAfter(ctx, s.Config.Name, err, pause, time.Since(began) > pause.MaxInterval):
 			return nil
 		}
 	}
+}
+
+// isDraining reports whether workers are making room in the stream: they hold some of its messages, or have just received some. It
+// returns false if NATS cannot tell, so that the caller reports the full stream.
+func (l *leader) isDraining(ctx context.Context, s *declared.Stream) (draining bool) {
+	stream, err := l.js.Stream(ctx, s.Config.Name)
+	if err != nil || stream.CachedInfo().Config.Retention == jetstream.LimitsPolicy {
+		return false
+	}
+	for c := range stream.ListConsumers(ctx).Info() {
+		draining = draining || c.NumAckPending > 0 || c.Delivered.Last != nil && c.TimeStamp.Sub(*c.Delivered.Last) < wait.MaxSilence
+	}
+	return draining
 }
 
 // storesNothing reports whether err is a failure of the NATS server, as opposed to a full stream.
@@ -114,7 +131,8 @@ func (l *leader) runPipeline(ctx, work context.Context, s *declared.Stream, stuc
 	// jetbox.waiting, and then failed before it saw the result of the COMMIT.
 	wait.Signal(l.waiting)
 	if s.Generation.Swap(p.ledger.Generation) < 0 {
-		l.cfg.Logger.LogAttrs(ctx, slog.LevelInfo, "relay is publishing to a stream", slog.String("stream", s.Config.Name), slog.String("route", p.publisher.Route()))
+		l.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "relay is publishing to a stream",
+			slog.String("stream", s.Config.Name), slog.Int64("epoch", l.lease.Epoch), slog.String("route", p.publisher.Route()))
 	}
 	return p.Run(ctx, work)
 }

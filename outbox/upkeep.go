@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
@@ -23,9 +24,10 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/turns"
 )
 
-// upkeep is what a leader does beside publishing, one duty after another on a connection of its own.
+// upkeep is what a leader does beside publishing, one duty after another.
 type upkeep struct {
 	conn       *pgx.Conn
+	inUse      *semaphore.Weighted // guards conn, which the Giver borrows
 	js         jetstream.JetStream
 	cfg        RelayConfig
 	m          *metrics.Relay
@@ -70,7 +72,7 @@ func (u *upkeep) duties() []*duty {
 
 // Run does one duty after another until ctx is done. A signal due says that it is time for a message.
 func (u *upkeep) Run(ctx context.Context, due <-chan struct{}) error {
-	if err := u.settings.writeSchedules(ctx); err != nil {
+	if err := u.exclusively(ctx, func() error { return u.settings.writeSchedules(ctx) }); err != nil {
 		return wait.UnlessDone(ctx, err)
 	}
 	whenDue := []*duty{
@@ -106,11 +108,20 @@ func (u *upkeep) Run(ctx context.Context, due <-chan struct{}) error {
 			}
 		}
 		for _, d := range todo {
-			if err := d.run(ctx, u.conn, u.cfg.Logger); err != nil {
+			if err := u.exclusively(ctx, func() error { return d.run(ctx, u.conn, u.cfg.Logger) }); err != nil {
 				return wait.UnlessDone(ctx, err)
 			}
 		}
 	}
+}
+
+// exclusively calls do while nothing else is using u.conn.
+func (u *upkeep) exclusively(ctx context.Context, do func() error) error {
+	if err := u.inUse.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer u.inUse.Release(1)
+	return do()
 }
 
 // eachStream returns a task that calls do for every stream, even if it fails for one of them.

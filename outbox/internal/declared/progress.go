@@ -22,11 +22,12 @@ func (p *Progress) Found(before int64, n int) {
 	}
 }
 
-// ReadUntil returns the time up to which the messages of all streams have been read, or CaughtUp.
+// ReadUntil returns the time up to which the messages of all streams have been read, or CaughtUp. It ignores full streams, which
+// may stay behind for hours. A unique message of such a stream can therefore run before its unread duplicates have been merged into it.
 func ReadUntil(list []*Stream) int64 {
 	least := int64(CaughtUp)
 	for _, s := range list {
-		if at := s.Progress.Until.Load(); at != CaughtUp && (least == CaughtUp || at < least) {
+		if at := s.Progress.Until.Load(); at != CaughtUp && !s.Full.Load() && (least == CaughtUp || at < least) {
 			least = at
 		}
 	}

@@ -22,6 +22,7 @@ type Stream struct {
 	Generation atomic.Int64            // the generation of the stream's ledger position; negative before the first pipeline starts
 	Incomplete atomic.Bool             // other streams may still hold messages of this stream's subjects
 	Behind     atomic.Bool             // the outbox may have unpublished messages for this stream
+	Full       atomic.Bool             // the stream has reached a size limit since it was last caught up
 	Unread     atomic.Bool             // the stream has subscribers, but no consumer in this database
 	Readers    atomic.Value            // a string that describes the stream's consumers when ownership.NoteEvents last recorded them
 	Progress   Progress                // how far the stream's messages have been read
@@ -75,6 +76,7 @@ func (s *Stream) Begin() {
 // CatchUp records that all messages have been read and recorded.
 func (s *Stream) CatchUp() {
 	s.Behind.Store(false)
+	s.Full.Store(false)
 	s.Backlog.Store(nil)
 	s.Progress.Until.Store(CaughtUp)
 }

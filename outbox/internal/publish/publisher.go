@@ -112,6 +112,9 @@ func (p *Publisher) Publish(ctx context.Context, b *records.Batch) error {
 			refused = true
 			p.cfg.Metrics.Failures.WithLabelValues(string(class)).Inc()
 		}
+		if route.IsFull(err) {
+			p.cfg.Stream.Full.Store(true)
+		}
 		if class == route.BackPressure && full.wait(ctx, n) {
 			continue
 		}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -81,4 +82,10 @@ func Classify(err error) Class {
 		return Configuration
 	}
 	return Unknown
+}
+
+// IsFull reports whether err says that a stream has reached one of its size limits.
+func IsFull(err error) bool {
+	e, ok := errors.AsType[*jetstream.APIError](err)
+	return ok && e.ErrorCode == 10077 && strings.HasPrefix(e.Description, "maximum") // a failing disk has the same code
 }

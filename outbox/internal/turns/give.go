@@ -32,7 +32,7 @@ const (
 
 // Giver gives messages their turn.
 type Giver struct {
-	Conn    *pgx.Conn
+	Connections
 	JS      jetstream.JetStream
 	Streams []*declared.Stream
 	Standby string          // the standby that must have flushed a row before it is published; empty means none
@@ -42,6 +42,7 @@ type Giver struct {
 	// rule that it was given under.
 	Rules *atomic.Pointer[[]string]
 
+	conn       *pgx.Conn       // set by connect
 	subscribed map[string]bool // the subject patterns of the streams that have subscribers; see findSubscribed
 }
 
@@ -56,18 +57,23 @@ func (g *Giver) Run(ctx context.Context) error {
 	g.subscribed = map[string]bool{}
 	var mended time.Time
 	var pattern, line *string
-	for {
+	defer g.closeOwn(ctx)
+	for busy := false; ; {
+		release, err := g.connect(ctx, busy)
+		if err != nil {
+			return wait.UnlessDone(ctx, err)
+		}
 		more, atWork, waiting, err := g.give(ctx)
 		if err == nil && atWork {
 			err = g.pass(ctx)
 		}
 		if err == nil && waiting && time.Since(mended) > mendEvery {
 			mended = time.Now()
-			if err = g.Conn.QueryRow(ctx, lookAgainSQL, pattern, line).Scan(&pattern, &line); err == nil && atWork {
-				_, err = g.Conn.Exec(ctx, endKnownSQL)
+			if err = g.conn.QueryRow(ctx, lookAgainSQL, pattern, line).Scan(&pattern, &line); err == nil && atWork {
+				_, err = g.conn.Exec(ctx, endKnownSQL)
 			}
 			if err == nil {
-				_, err = g.Conn.Exec(ctx, renewSQL)
+				_, err = g.conn.Exec(ctx, renewSQL)
 			}
 			if err == nil && atWork {
 				err = g.findSubscribed(ctx)
@@ -78,8 +84,11 @@ func (g *Giver) Run(ctx context.Context) error {
 			ended, err = g.endSubscribed(ctx)
 			more = more || ended
 		}
+		busy = atWork
+		closed := g.conn.IsClosed()
+		release()
 		switch {
-		case g.Conn.IsClosed():
+		case closed:
 			return wait.UnlessDone(ctx, fmt.Errorf("release waiting messages: %w", err))
 		case err != nil:
 			text := "could not release the messages that are waiting for their turn, will retry"
@@ -90,6 +99,8 @@ func (g *Giver) Run(ctx context.Context) error {
 			pause = seldom
 		case more:
 			pause = soon
+		case !waiting && g.own != nil:
+			pause = atRest // to close the connection in time
 		case !waiting:
 			pause = time.Hour
 		case atWork:
@@ -110,7 +121,7 @@ func (g *Giver) Run(ctx context.Context) error {
 // give calls jetbox.give_turns, and returns its results.
 func (g *Giver) give(ctx context.Context) (more, atWork, waiting bool, err error) {
 	var rules []string
-	err = g.Conn.QueryRow(ctx, giveTurnsSQL, declared.ReadUntil(g.Streams)).Scan(&more, &atWork, &waiting, &rules)
+	err = g.conn.QueryRow(ctx, giveTurnsSQL, declared.ReadUntil(g.Streams)).Scan(&more, &atWork, &waiting, &rules)
 	if rules != nil {
 		g.Rules.Store(&rules)
 	}
@@ -125,7 +136,7 @@ func (g *Giver) pass(ctx context.Context) error {
 		if since == nil || len(s.Turned) > 0 {
 			continue
 		}
-		from := read.Table{Conn: g.Conn, Takes: s.Takes, Standby: g.Standby}
+		from := read.Table{Conn: g.conn, Takes: s.Takes, Standby: g.Standby}
 		given, err := from.Turns(ctx, *since)
 		if err != nil {
 			return fmt.Errorf("read the released messages: %w", err)

@@ -14,7 +14,7 @@ func TestGiver_UpdatesThePublishersRulesAfterAChange(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Release()
-	g := Giver{Conn: conn.Conn(), Rules: new(atomic.Pointer[[]string])}
+	g := Giver{conn: conn.Conn(), Rules: new(atomic.Pointer[[]string])}
 	for _, step := range []struct{ change, want string }{
 		{`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`, "jobs.a key"},
 		{`DELETE FROM jetbox.subject`, ""},

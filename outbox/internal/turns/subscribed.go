@@ -32,7 +32,7 @@ func (g *Giver) findSubscribed(ctx context.Context) error {
 		}
 		var unread bool
 		var registered []string
-		if err := g.Conn.QueryRow(ctx, unreadSQL, s.Config.Name, s.Takes).Scan(&unread, &registered); err != nil {
+		if err := g.conn.QueryRow(ctx, unreadSQL, s.Config.Name, s.Takes).Scan(&unread, &registered); err != nil {
 			return fmt.Errorf("look for events without a consumer: %w", err)
 		}
 		if !unread && !s.Unread.Load() {
@@ -55,7 +55,7 @@ func (g *Giver) findSubscribed(ctx context.Context) error {
 func (g *Giver) endSubscribed(ctx context.Context) (ended bool, err error) {
 	for takes := range g.subscribed {
 		var some bool
-		if err := g.Conn.QueryRow(ctx, endSQL, takes).Scan(&some); err != nil {
+		if err := g.conn.QueryRow(ctx, endSQL, takes).Scan(&some); err != nil {
 			return false, fmt.Errorf("finish the events that only subscribers receive: %w", err)
 		}
 		ended = ended || some
