@@ -27,6 +27,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/database/pool"
+	"github.com/jetboxhq/jetbox/internal/datadir"
 	"github.com/jetboxhq/jetbox/internal/fleet"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
 	"github.com/jetboxhq/jetbox/internal/node"
@@ -206,8 +207,8 @@ func (a *App) Run(ctx context.Context) (err error) {
 		return wait.UnlessDone(ctx, fmt.Errorf("embedded: %w", err))
 	}
 	standby, leader := node.RelayConnections(a.cfg.Relay)
-	own := node.WorkerPool(a.db, node.FitWorker(ctx, &a.cfg.Worker, limit, standby+leader, a.cfg.Logger))
-	own.BeforeConnect, own.MinConns, own.MinIdleConns = a.beforeConnect, 0, 0
+	own := node.WorkerPool(a.db, node.FitWorker(ctx, &a.cfg.Worker, a.handlers, limit, standby+leader, a.cfg.Logger))
+	own.BeforeConnect, own.MinConns, own.MinIdleConns = a.beforeConnect, 1, 0
 	db, err := pool.New(ctx, own)
 	if err != nil {
 		return fmt.Errorf("embedded: %w", err)
@@ -219,7 +220,9 @@ func (a *App) Run(ctx context.Context) (err error) {
 	}
 	a.ready = a.nats.WorkerReady(worker, db, a.cfg.Relay, a.cfg.Worker.Stream)
 	if member := a.nats.Fleet; member != nil {
-		if err := member.Start(); err != nil {
+		if err := member.Start(); datadir.IsUnwritable(err) {
+			return fmt.Errorf("embedded: %w: set Config.Dir to a writable directory", err)
+		} else if err != nil {
 			return fmt.Errorf("embedded: %w", err)
 		}
 		defer func() { err = errors.Join(err, member.Close()) }()

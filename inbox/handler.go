@@ -105,6 +105,9 @@ type Limits struct {
 // Subject returns the subject or pattern that h handles.
 func (h Handler) Subject() string { return h.spec.Subject }
 
+// Transactional reports whether the handler runs in one of the worker's transactions, and so occupies a connection while it runs.
+func (h Handler) Transactional() bool { return !h.spec.Outside }
+
 // Limit returns h with limits of its own.
 func (h Handler) Limit(l Limits) Handler {
 	h.spec.Limits = delivery.Limits(l)

@@ -89,12 +89,16 @@ func (w *queueWorker) run(ctx context.Context) error {
 	})
 }
 
+// quietTries is how often a worker looks for its stream before it logs that it is waiting. That takes about three seconds.
+const quietTries = 8
+
 // persist calls try repeatedly, with exponential backoff, until try reports that it is finished or ctx is done. It logs
 // each new kind of error.
 func (w *queueWorker) persist(ctx context.Context, what string, try func() (over bool, err error)) error {
 	delays := backoff.NewExponentialBackOff()
 	delays.InitialInterval, delays.MaxInterval = 100*time.Millisecond, 5*time.Second
 	var before error
+	var missing int // how often in a row the stream has not been found
 	for ctx.Err() == nil {
 		start := time.Now()
 		over, err := try()
@@ -124,7 +128,12 @@ func (w *queueWorker) persist(ctx context.Context, what string, try func() (over
 		before = err
 		say, why := what, slog.Any("error", err)
 		if errors.Is(err, jetstream.ErrStreamNotFound) { // expected if the worker starts before the first relay
-			level, say, why = min(level, slog.LevelInfo), "the worker is waiting for a relay to create its stream", slog.String("stream", w.cfg.Stream)
+			level, say, why = slog.LevelDebug, "the worker is waiting for a relay to create its stream", slog.String("stream", w.cfg.Stream)
+			if missing++; missing == quietTries {
+				level = slog.LevelInfo
+			}
+		} else {
+			missing = 0
 		}
 		w.log.LogAttrs(ctx, level, say, why)
 		delay := delays.NextBackOff()

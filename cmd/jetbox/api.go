@@ -76,15 +76,18 @@ type apiServer struct {
 func (s *settings) newAPIServer(ctx context.Context, f apiFlags, db *pgxpool.Config, addr net.Addr) (_ *apiServer, err error) {
 	tcp, ok := addr.(*net.TCPAddr)
 	d := &apiServer{addr: addr, open: f.InsecureListen || f.LocalPort || ok && tcp.IP.IsLoopback()}
-	pages := s.sharedPool
-	if d.pool = pages; pages == nil {
-		if pages, err = s.pool(ctx, db, dashboard.MaxConns); err != nil { // a separate pool, so that dashboard users delay no jobs
+	if s.pools.api == nil { // the process has no worker
+		if s.pools.pages, err = s.pool(ctx, db, dashboard.MaxConns); err != nil {
 			return nil, err
 		}
-		if d.pool, err = s.pool(ctx, db, api.MaxConns); err != nil {
+		db = db.Copy()
+		db.MinConns = max(db.MinConns, 1)
+		if s.pools.api, err = s.pool(ctx, db, api.MaxConns); err != nil {
 			return nil, err
 		}
 	}
+	d.pool = s.pools.api
+	pages := s.pools.pages
 	consumers := s.consumers()
 	dial := s.dialOperator(pages)
 	d.facts = &holdups.Watcher{DB: pages, Dial: dial, Streams: s.relay.Streams, Logger: s.log, APIPrefix: s.nats.APIPrefix()}

@@ -45,7 +45,7 @@ func (c upCommand) printNextSteps(w console, s *settings, own *servers) {
 	}
 	var text strings.Builder // written at once: the log goes to the same place meanwhile
 	table := tabwriter.NewWriter(&text, 0, 0, 3, ' ', 0)
-	_, _ = fmt.Fprintf(table, "\njetbox is up. Ctrl-C stops it.\n\n  Postgres\t%s\n  NATS\t%s\n  HTTP\thttp://%s\t/jobs /docs /healthz /readyz /metrics\n",
+	_, _ = fmt.Fprintf(table, "\njetbox is up. Ctrl-C stops it.\n\n  Postgres\t%s\n  NATS\t%s\n  dashboard\thttp://%s\talso /jobs /docs /healthz /readyz /metrics\n",
 		postgres, nats, reachable(s.port.Addr.String()))
 	if own.postgres != nil || own.fleet != nil {
 		_, _ = fmt.Fprintf(table, "  data\t%s\n", own.dir)

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/prometheus/client_golang/prometheus"
@@ -71,8 +70,7 @@ type settings struct {
 	lastTraces func()               // sends them
 	api        *api.API             // nil: this daemon has none
 	pages      *dashboard.Dashboard
-	workerPool int32         // the size of the worker's pool
-	sharedPool *pgxpool.Pool // serves the API, the dashboard and the heartbeats if Postgres allows few connections; otherwise nil
+	pools      pools
 	release    []func()
 }
 

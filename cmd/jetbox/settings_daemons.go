@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"os"
 	"slices"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -19,12 +18,9 @@ import (
 
 	"github.com/jetboxhq/jetbox/cmd/internal/telemetry"
 	"github.com/jetboxhq/jetbox/inbox"
-	"github.com/jetboxhq/jetbox/internal/admin/api"
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
-	"github.com/jetboxhq/jetbox/internal/admin/dashboard"
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/database/pool"
 	"github.com/jetboxhq/jetbox/internal/node"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -38,6 +34,7 @@ func (s *settings) start(ctx context.Context) (err error) {
 		return err
 	}
 	s.env.warnOfTypos(s.log)
+	s.limitMemory()
 	if s.port, err = daemon.Open(ctx, s.httpAddr, s.log); err != nil {
 		return err
 	}
@@ -51,17 +48,6 @@ func (s *settings) close() {
 	for _, release := range slices.Backward(s.release) {
 		release()
 	}
-}
-
-// pool creates a connection pool, which settings.close closes later.
-func (s *settings) pool(ctx context.Context, db *pgxpool.Config, conns int32) (*pgxpool.Pool, error) {
-	db = db.Copy()
-	db.MaxConns = conns
-	opened, err := pool.New(ctx, db)
-	if err == nil {
-		s.release = append(s.release, func() { pool.Close(opened) })
-	}
-	return opened, err
 }
 
 func (s *settings) checkRelay() {
@@ -87,46 +73,19 @@ func (s *settings) checkWorker() {
 	}
 }
 
-func setsPoolSize(db *pgxpool.Config) bool {
-	return strings.Contains(db.ConnString(), "pool_max_conns")
-}
-
-// checkPool records an error if pool_max_conns is explicitly set too low.
-func (s *settings) checkPool(db *pgxpool.Config) {
-	need := int32(s.worker.Connections())
-	if db != nil && setsPoolSize(db) && db.MaxConns < need {
-		s.note(fmt.Errorf("DATABASE_URL: pool_max_conns is %d, but must be at least %d: raise it, or lower the worker's concurrency", db.MaxConns, need))
-	}
-}
-
 func (s *settings) newRelay(db *pgx.ConnConfig) (*outbox.Relay, error) {
 	cfg := s.relay
 	cfg.Metrics, cfg.Traces = s.metrics, s.traces
 	return outbox.NewRelay(db, s.dialFor(db, "relay"), s.broker().RelayConfig(db, cfg))
 }
 
-// sizeWorker fits the worker into the connection limit of Postgres. The argument "others" is the number of connections that the rest of the
-// process uses.
-func (s *settings) sizeWorker(ctx context.Context, db *pgxpool.Config, limit, others int) {
-	if s.workerPool = db.MaxConns; !setsPoolSize(db) {
-		s.workerPool = int32(node.FitWorker(ctx, &s.worker, limit, others, s.log))
-	}
-}
-
 func (s *settings) newWorker(ctx context.Context, db *pgxpool.Config) (*inbox.Worker, error) {
-	s.workerPool = cmp.Or(s.workerPool, int32(s.worker.Connections()))
-	db = node.WorkerPool(db, int(s.workerPool))
-	db.ConnConfig.AfterConnect = nil // handlers get the database's default session settings
-	pool, err := s.pool(ctx, db, s.workerPool)
-	if err != nil {
-		return nil, err
-	}
 	cfg := s.worker
 	cfg.Metrics, cfg.Traces = s.metrics, s.traces
 	if s.builtin() {
-		s.withholdBuiltins(ctx, pool)
+		s.withholdBuiltins(ctx, s.pools.shared)
 	}
-	return inbox.NewWorker(pool, s.dialFor(db.ConnConfig, "worker"), cfg, s.handlers...)
+	return inbox.NewWorker(s.pools.shared, s.dialFor(db.ConnConfig, "worker"), cfg, s.handlers...)
 }
 
 // dialFor returns the NATS dial function for the relay or the worker of db. That function refuses to use the default NATS
@@ -221,12 +180,7 @@ func (s *settings) relayBeat(db *pgx.ConnConfig, relay *outbox.Relay) daemon.Hea
 		return nil
 	}
 	own, asLeader := node.RelayConnections(s.relay)
-	switch {
-	case s.sharedPool != nil:
-		own += int(s.sharedPool.Stat().MaxConns())
-	case s.api != nil:
-		own += api.MaxConns + dashboard.MaxConns + 1
-	default:
+	if own += s.pools.httpConnections(); s.pools.shared == nil {
 		own++ // for this heartbeat
 	}
 	return s.beat(db, s.relay.Owner, "relay", trouble, func() daemon.Details {
@@ -235,5 +189,5 @@ func (s *settings) relayBeat(db *pgx.ConnConfig, relay *outbox.Relay) daemon.Hea
 }
 
 func (s *settings) beat(db *pgx.ConnConfig, name, kind string, trouble func() error, details func() daemon.Details) daemon.Heartbeat {
-	return daemon.Heartbeat{DB: db, Pool: s.sharedPool, Name: name, Kind: kind, Host: host(), Version: version(), Details: details, Trouble: trouble, Logger: s.log}
+	return daemon.Heartbeat{DB: db, Pool: s.pools.shared, Name: name, Kind: kind, Host: host(), Version: version(), Details: details, Trouble: trouble, Logger: s.log}
 }

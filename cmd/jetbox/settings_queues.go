@@ -54,13 +54,10 @@ func (s *settings) workerBeats(db *pgx.ConnConfig, worker *inbox.Worker) (beats 
 			unselected[h.Subject] = h.QueueName()
 		}
 	}
-	conn := new(daemon.Conn)
 	for i, queue := range s.queues {
 		connections := 0
-		if i == 0 && s.sharedPool != nil {
-			connections = int(s.workerPool) + 1 // for the list of running calls
-		} else if i == 0 {
-			connections = int(s.workerPool) + 2 // for the list of running calls and for the heartbeats
+		if i == 0 {
+			connections = int(s.pools.shared.Stat().MaxConns()) + 1 // the list of running calls opens one if the pool is exhausted
 		}
 		consumer, attempts := streams.QueueConsumer(s.worker.Consumer, queue), s.maxAttempts(queue)
 		processed := telemetry.RateOf(s.metrics, "inbox_processed_messages_total", prometheus.Labels{"consumer": consumer, "outcome": "committed"})
@@ -70,7 +67,6 @@ func (s *settings) workerBeats(db *pgx.ConnConfig, worker *inbox.Worker) (beats 
 				InHand: int(telemetry.Sum(s.metrics, "inbox_in_flight_messages", prometheus.Labels{"consumer": consumer})),
 			}
 		})
-		beat.Conn = conn
 		beats = append(beats, beat)
 	}
 	return beats

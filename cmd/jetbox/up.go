@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"net"
 	"os"
@@ -20,9 +19,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/cmd/internal/postgres"
 	"github.com/jetboxhq/jetbox/inbox"
-	"github.com/jetboxhq/jetbox/internal/admin/api"
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
-	"github.com/jetboxhq/jetbox/internal/admin/dashboard"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/datadir"
 	"github.com/jetboxhq/jetbox/internal/fleet"
@@ -77,8 +74,8 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 	}
 	if err := own.open(ctx, w, c.natsFlags.named(s.env)); errors.Is(err, datadir.ErrInUse) {
 		return fmt.Errorf("another jetbox up process is already using the data directory %s: stop it, or choose another directory with --data-dir", own.dir)
-	} else if errors.Is(err, fs.ErrPermission) {
-		return fmt.Errorf("%w: choose a writable directory with --data-dir", err)
+	} else if datadir.IsUnwritable(err) {
+		return fmt.Errorf("%w: choose a writable directory with --data-dir (or JETBOX_DATA_DIR)", err)
 	} else if err != nil {
 		return wait.UnlessDone(ctx, err)
 	}
@@ -88,21 +85,16 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 	if err != nil {
 		return wait.UnlessDone(ctx, err)
 	}
-	others, err := s.fitOthers(ctx, own.db, limit)
-	if err != nil {
+	if err := s.openPools(ctx, own.db, limit); err != nil {
 		return err
 	}
 	relay, err := s.newRelay(own.db.ConnConfig)
 	if err != nil {
 		return err
 	}
-	s.sizeWorker(ctx, own.db, limit, others)
 	worker, err := s.newWorker(ctx, own.db)
 	if err != nil {
 		return err
-	}
-	if s.sharedPool != nil && !node.SetsConcurrency(s.worker) { // otherwise the worker has been shrunk too, which logs the low limit
-		s.log.LogAttrs(ctx, slog.LevelInfo, "Postgres has a low connection limit, so the API and the dashboard share one pool", slog.Int("limit", limit))
 	}
 	d, err := s.newAPIServer(ctx, c.apiFlags, own.db, s.port.Addr)
 	if err != nil {
@@ -117,8 +109,8 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 	if err := worker.Prepare(ctx); ctx.Err() != nil || err != nil && !mayCome(err) {
 		return wait.UnlessDone(ctx, err)
 	}
-	workerReady := s.broker().WorkerReady(worker, d.pool, s.relay, s.worker.Stream)
-	parts := []daemon.Part{{Name: "relay", Ready: relay.Ready}, {Name: "worker", Ready: workerReady}, {Name: "api", Ready: d.api.Ready}}
+	workerReady := s.broker().WorkerReady(worker, s.pools.shared, s.relay, s.worker.Stream)
+	parts := []daemon.Part{{Name: "relay", Ready: relay.Ready}, {Name: "worker", Ready: workerReady}, {Name: "api", Ready: s.pools.shared.Ping}}
 	work := daemon.Again{
 		Service: node.AfterRules{Worker: worker, Relay: relay, Config: s.relay}, Passes: mayCome,
 		Ended: "worker is waiting for a SQL function that a handler needs: create it with psql", Logger: s.log,
@@ -135,19 +127,6 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 		services = append(services, own.postgres)
 	}
 	return s.broker().Run(ctx, func(ctx context.Context) error { return s.serve(ctx, parts, services...) })
-}
-
-// fitOthers returns how many connections the process needs besides the worker's. If the process would take more than half of limit,
-// it opens one small pool for the API, the dashboard and the heartbeats.
-func (s *settings) fitOthers(ctx context.Context, db *pgxpool.Config, limit int) (n int, err error) {
-	standby, leader := node.RelayConnections(s.relay)
-	relay, separate := standby+leader, api.MaxConns+dashboard.MaxConns+2 // each of the two heartbeats has a connection
-	if setsPoolSize(db) || node.SetsConcurrency(s.worker) || relay+separate+s.worker.Connections() < limit/2 {
-		return relay + separate, nil
-	}
-	shared := min(max((limit/2-relay)/3, 1), api.MaxConns)
-	s.sharedPool, err = s.pool(ctx, db, int32(shared))
-	return relay + shared, err
 }
 
 // warnOfStreams names the streams that the NATS inside this process is not right for.

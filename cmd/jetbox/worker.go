@@ -34,7 +34,9 @@ func (c workerCommand) Run(ctx context.Context, w console) error {
 		return errors.New("the worker is starting")
 	}}
 	lives := daemon.Together{daemon.Func(func(ctx context.Context) error { // the worker's size depends on the server
-		s.sizeWorker(ctx, db, service.Limit, 1) // the heartbeats have a connection
+		if err := s.openSharedPool(ctx, db, service.Limit, 0); err != nil {
+			return err
+		}
 		worker, err := s.newWorker(ctx, db)
 		if err != nil {
 			return err

@@ -179,8 +179,8 @@ var advices = []advice{
 	{"55000", []string{"CheckCmdReplicaIdentity"}, "a publication includes a jetbox table that has no replica identity: run ALTER " +
 		"TABLE jetbox.NAME REPLICA IDENTITY FULL, or remove the schema jetbox from the publication"},
 	{"25006", nil, "the server is a standby, or default_transaction_read_only is on"},
-	{"53300", nil, "by default, jetbox up can open 28 connections, a worker can open 12, and a relay can open 7: " +
-		"raise max_connections or the CONNECTION LIMIT, or lower worker.concurrency"},
+	{"53300", nil, "jetbox up needs 3 connections, or 7 as the leader, and opens more while it is busy: " +
+		"raise max_connections or the CONNECTION LIMIT, run fewer processes, or lower worker.concurrency"},
 	{"26000", nil, throughPooler},
 	{"42P05", nil, throughPooler},
 }

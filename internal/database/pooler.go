@@ -15,7 +15,8 @@ import (
 
 // ErrPooler means that a connection shares its session with other clients, although it needs one of its own.
 var ErrPooler = errors.New("the database URL points to a connection pooler in transaction or statement mode, such as PgBouncer, " +
-	"but the relay and migrations need a session of their own: use a URL that points directly to Postgres, or to a pooler in session mode")
+	"but the relay and migrations need a session of their own: use a URL that points directly to Postgres, or to a pooler in session mode " +
+	"(set DATABASE_URL, or the option url of the packages for Node and Python)")
 
 // isFromPooler reports whether e comes from PgBouncer, which uses one code for all of its errors. Unlike PgBouncer, Postgres also names the
 // routine that raised an error.

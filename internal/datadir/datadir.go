@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"syscall"
 
 	"github.com/gofrs/flock"
 )
@@ -25,6 +26,11 @@ func Open(dir string) (string, error) {
 		return "", fmt.Errorf("data directory: %w", err)
 	}
 	return filepath.EvalSymlinks(dir)
+}
+
+// IsUnwritable reports whether err is caused by missing permissions or a read-only file system.
+func IsUnwritable(err error) bool {
+	return errors.Is(err, os.ErrPermission) || errors.Is(err, syscall.EROFS)
 }
 
 // ErrInUse means that another process is using the directory.

@@ -43,19 +43,12 @@ func join(t *testing.T, db *pgxpool.Pool, name, advertise string, change ...func
 	return m, leave
 }
 
-// lead acquires the lease for m, as package outbox would, and returns a channel that receives the result of Lead.
-func lead(t *testing.T, db *pgxpool.Pool, m *Member) (epoch int64, gaveUp <-chan error) {
+// lead acquires the lease for m, as package outbox would.
+func lead(t *testing.T, db *pgxpool.Pool, m *Member) (epoch int64) {
 	t.Helper()
 	epoch = testenv.Value[int64](t, db, `UPDATE jetbox.relay_lease SET epoch = epoch + 1, owner = $1 RETURNING epoch`, m.cfg.Owner)
-	ended := make(chan error, 1)
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		ended <- m.Lead(ctx, epoch)
-	}()
-	t.Cleanup(func() { cancel(); <-done })
-	return epoch, ended
+	testenv.Start(t, func(ctx context.Context) error { return m.Lead(ctx, epoch) })
+	return epoch
 }
 
 func dial(t *testing.T, m *Member) *nats.Conn {
@@ -92,7 +85,7 @@ func TestDial_KeepsTheConnectionIfTheLeaderIsReelected(t *testing.T) {
 	b, _ := join(t, db, "b", "")
 	lead(t, db, a)
 	conn := dial(t, b)
-	epoch, _ := lead(t, db, a)
+	epoch := lead(t, db, a)
 	testenv.Eventually(t, "the new epoch", func() bool {
 		b.mu.Lock()
 		defer b.mu.Unlock()
@@ -110,7 +103,7 @@ func TestLead_DoesNotOverwriteANewerLeader(t *testing.T) {
 	db := testenv.Database(t)
 	a, _ := join(t, db, "a", "")
 	b, _ := join(t, db, "b", "")
-	old, _ := lead(t, db, a)
+	old := lead(t, db, a)
 	dial(t, a)
 	lead(t, db, b)
 	testenv.Eventually(t, "b's address", func() bool { return testenv.Value[string](t, db, `SELECT owner FROM jetbox.broker`) == "b" })

@@ -69,7 +69,7 @@ func WorkerPool(db *pgxpool.Config, size int) *pgxpool.Config {
 	db = db.Copy()
 	db.ConnConfig.OnNotice = inbox.OnNotice
 	db.MaxConns = int32(size)
-	db.MaxConnIdleTime = min(db.MaxConnIdleTime, 2*time.Minute) // after a burst, leave the connections to the application
+	db.MinConns = max(db.MinConns, 1) // Postgres may have no connection left when the next job arrives
 	return db
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/database/pool"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -29,18 +30,18 @@ const (
 	lookEvery = 250 * time.Millisecond // the polling interval; each row is written at most once per second
 	listEvery = 3 * time.Second        // how often an unchanged row is renewed
 	listedFor = 10 * time.Second       // how long a row stays valid after it was written
-	idleFor   = 30 * time.Second       // how long the connection stays open after the last long call
+	idleFor   = 30 * time.Second       // how long the connection stays open after it was last needed
 )
 
-// Connection is the connection that the lists of all queues share. It is not part of the pool, because the handlers may
-// use up the pool, and it is open only while a list needs it.
+// Connection is how the lists of all queues reach Postgres. They use the pool, and open one connection outside of it while the handlers
+// are occupying all of the pool's connections.
 type Connection struct {
-	Pool *pgxpool.Pool // only its configuration is used
+	Pool *pgxpool.Pool
 
 	pings  singleflight.Group
 	mu     sync.Mutex // guards the fields below, and the state of every List
 	conn   *pgx.Conn
-	needed time.Time // when conn was last needed, either to list a long-running call or to delete its row
+	needed time.Time // when conn was last needed
 }
 
 // List maintains one worker's rows in jetbox.running.
@@ -117,13 +118,12 @@ func (l *List) look(ctx context.Context) (err error) {
 			long[d.Env.ID] = listed{message: d, call: c}
 		}
 	}
+	if time.Since(l.needed) > idleFor {
+		l.close(ctx)
+	}
 	if len(long)+len(l.rows) == 0 {
-		if time.Since(l.needed) > idleFor {
-			l.close(ctx)
-		}
 		return nil
 	}
-	l.needed = time.Now()
 	ctx, cancel := context.WithTimeout(ctx, listedFor)
 	defer cancel()
 	return l.write(ctx, long)
@@ -142,6 +142,29 @@ func connectAs(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, error) {
 		return nil, err
 	}
 	return database.Open(ctx, conn)
+}
+
+// send runs b. The caller holds c.mu.
+func (c *Connection) send(ctx context.Context, b *pgx.Batch) error {
+	if c.conn == nil || c.conn.IsClosed() {
+		brief, cancel := context.WithTimeout(ctx, 2*lookEvery)
+		defer cancel()
+		conn, err := pool.Acquire(brief, c.Pool)
+		if err == nil {
+			defer conn.Release()
+			var tx pgx.Batch // the pool's sessions may have the application's settings
+			tx.Queue(`BEGIN ISOLATION LEVEL READ COMMITTED`)
+			tx.Queue(database.OursForGoodSQL)
+			tx.QueuedQueries = append(tx.QueuedQueries, b.QueuedQueries...)
+			tx.Queue(`COMMIT`)
+			return conn.SendBatch(ctx, &tx).Close()
+		}
+		if c.conn, err = connectAs(ctx, c.Pool); err != nil {
+			return fmt.Errorf("connect to Postgres: %w", err)
+		}
+		c.needed = time.Now()
+	}
+	return c.conn.SendBatch(ctx, b).Close()
 }
 
 // write updates the rows to match the long-running calls in long, and stops the calls whose message was cancelled.
@@ -193,12 +216,7 @@ func (l *List) write(ctx context.Context, long map[uuid.UUID]listed) (err error)
 	if b.Len() == 0 {
 		return nil
 	}
-	if l.conn == nil || l.conn.IsClosed() {
-		if l.conn, err = connectAs(ctx, l.Pool); err != nil {
-			return fmt.Errorf("connect to Postgres: %w", err)
-		}
-	}
-	if err := l.conn.SendBatch(ctx, &b).Close(); err != nil {
+	if err := l.send(ctx, &b); err != nil {
 		return err
 	}
 	l.rows = long

@@ -1,12 +1,9 @@
 package daemon
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -25,7 +22,6 @@ const (
 // Heartbeat is a Service that maintains a daemon's row in jetbox.daemon, for the dashboard and jetbox status.
 type Heartbeat struct {
 	DB      *pgx.ConnConfig
-	Conn    *Conn         // shared with the other heartbeats of the process; nil means a connection of its own
 	Pool    *pgxpool.Pool // used instead of a connection, unless it is nil
 	Name    string        // unique among all processes
 	Kind    string        // relay or worker
@@ -34,6 +30,8 @@ type Heartbeat struct {
 	Details func() Details
 	Trouble func() error // returns the error that blocks the daemon; may be nil, and must do no I/O
 	Logger  *slog.Logger
+
+	conn *pgx.Conn // belongs to one call of Run
 }
 
 // Details is the status that a daemon reports in its heartbeat.
@@ -69,14 +67,17 @@ const endSQL = `DELETE FROM jetbox.daemon WHERE name = $1`
 // Run writes heartbeats until ctx is done. It then deletes the row, or records the error if a service has failed. It does not
 // report an unreachable database, because the daemon's other services do.
 func (h Heartbeat) Run(ctx context.Context) error {
-	conn, written := cmp.Or(h.Conn, new(Conn)), false
-	conn.users.Add(1)
-	defer conn.leave(ctx)
+	written := false
+	defer func() {
+		if h.conn != nil {
+			_ = database.Close(ctx, h.conn) // the server notices a closed socket too
+		}
+	}()
 	for alive := true; alive; {
 		limited, cancel := context.WithTimeout(ctx, beatEvery)
 		details := h.Details()
 		details.Trouble = h.trouble()
-		connected, err := h.exec(limited, conn, beatSQL, h.Name, h.Kind, h.Host, h.Version, details)
+		connected, err := h.exec(limited, beatSQL, h.Name, h.Kind, h.Host, h.Version, details)
 		written = written || connected
 		cancel()
 		if err != nil || details.Trouble != "" {
@@ -96,9 +97,9 @@ func (h Heartbeat) Run(ctx context.Context) error {
 	if isFailure {
 		details := h.Details()
 		details.Trouble, details.Ended = failed.Error(), true
-		_, _ = h.exec(ctx, conn, beatSQL, h.Name, h.Kind, h.Host, h.Version, details) // exec logs the error
+		_, _ = h.exec(ctx, beatSQL, h.Name, h.Kind, h.Host, h.Version, details) // exec logs the error
 	} else {
-		_, _ = h.exec(ctx, conn, endSQL, h.Name)
+		_, _ = h.exec(ctx, endSQL, h.Name)
 	}
 	return nil
 }
@@ -113,46 +114,25 @@ func (h Heartbeat) trouble() string {
 	return ""
 }
 
-// Conn is a connection that several heartbeats share. The zero value is ready to use.
-type Conn struct {
-	users atomic.Int32
-	mu    sync.Mutex
-	conn  *pgx.Conn
-}
-
-// leave closes the connection when its last heartbeat has stopped.
-func (c *Conn) leave(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
-	defer cancel()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.users.Add(-1) == 0 && c.conn != nil {
-		_ = database.Close(ctx, c.conn) // the server notices a closed socket too
-	}
-}
-
-// exec runs sql on c, and reconnects if necessary. connected reports whether sql may have reached the server.
-func (h Heartbeat) exec(ctx context.Context, c *Conn, sql string, args ...any) (connected bool, err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+// exec runs sql, and reconnects if necessary. connected reports whether sql may have reached the server.
+func (h *Heartbeat) exec(ctx context.Context, sql string, args ...any) (connected bool, err error) {
 	defer func() {
 		if err != nil {
 			h.Logger.LogAttrs(ctx, slog.LevelDebug, "writing the heartbeat failed", slog.Any("error", err))
 		}
 	}()
 	if h.Pool != nil {
-		_, err = h.Pool.Exec(ctx, sql, args...)
-		return true, err
+		return true, database.ExecTx(ctx, h.Pool, "write the heartbeat", sql, args...)
 	}
-	if connected = c.conn != nil; connected {
-		if _, err = c.conn.Exec(ctx, sql, args...); !c.conn.IsClosed() {
+	if connected = h.conn != nil; connected {
+		if _, err = h.conn.Exec(ctx, sql, args...); !h.conn.IsClosed() {
 			return true, err
 		}
 	}
-	if c.conn, err = database.Open(ctx, h.DB); err != nil {
+	if h.conn, err = database.Open(ctx, h.DB); err != nil {
 		return connected, err
 	}
-	_, err = c.conn.Exec(ctx, sql, args...)
+	_, err = h.conn.Exec(ctx, sql, args...)
 	return true, err
 }
 

@@ -3,24 +3,43 @@ package pool
 
 import (
 	"context"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/multitracer"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// New returns a pool whose connections may go through any pooler. It does no I/O, and does not change cfg. The
-// sessions have the database's settings, unless the caller has applied database.OwnSessions to cfg.
+// A pool soon closes the connections that a burst has opened, to leave them to the application. checkEvery must exceed idleTime: each
+// check reverses the order in which pgxpool hands out idle connections, so an occasional query would keep two of them open.
+const (
+	idleTime   = 5 * time.Second
+	checkEvery = 6 * time.Second
+)
+
+// New returns a pool whose connections may go through any pooler. It does not wait for Postgres, and does not change cfg.
+// The sessions have the database's settings, unless the caller has applied database.OwnSessions to cfg.
 func New(ctx context.Context, cfg *pgxpool.Config) (*pgxpool.Pool, error) {
 	cfg = cfg.Copy()
 	database.OwnDriver(cfg.ConnConfig)
-	hook := cfg.BeforeConnect
+	if !strings.Contains(cfg.ConnString(), "pool_max_conn_idle_time") {
+		cfg.MaxConnIdleTime, cfg.HealthCheckPeriod = min(cfg.MaxConnIdleTime, idleTime), min(cfg.HealthCheckPeriod, checkEvery)
+	}
+	hook, tracer := cfg.BeforeConnect, cfg.ConnConfig.Tracer
+	tracers := multitracer.New()
+	if tracer != nil {
+		tracers = multitracer.New(tracer)
+	}
+	tracers.PoolAcquireTracers = append(tracers.PoolAcquireTracers, &growth{line: make(chan struct{}, 1)})
+	cfg.ConnConfig.Tracer = tracers
 	var mode atomic.Int32 // the query mode that database.Open has chosen, or zero before the first connection
 	var pooler fullPooler
 	cfg.BeforeConnect = func(ctx context.Context, next *pgx.ConnConfig) error {
+		next.Tracer = tracer
 		if hook != nil {
 			if err := hook(ctx, next); err != nil {
 				return err

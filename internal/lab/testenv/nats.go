@@ -155,6 +155,13 @@ func FreePort(t testing.TB) int {
 	return freePorts(t, 1)[0]
 }
 
+// UnreachableAddress returns a value for --advertise that isolates a process. The kernel refuses a TCP connection to a multicast
+// address without sending a packet.
+func UnreachableAddress(t testing.TB) string {
+	t.Helper()
+	return fmt.Sprintf("224.0.0.1:%d", FreePort(t))
+}
+
 // freePorts returns ports below the ephemeral range, so that no client connection takes one before the server listens
 // on it.
 func freePorts(t testing.TB, n int) []int {
