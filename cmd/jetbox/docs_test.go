@@ -136,6 +136,9 @@ func registered(t *testing.T) map[string]string {
 		t.Fatal(err)
 	}
 	defer s.close()
+	if err := s.openPools(t.Context(), db, 100); err != nil {
+		t.Fatal(err)
+	}
 	if _, err := s.newWorker(t.Context(), db); err != nil {
 		t.Fatal(err)
 	}
