@@ -131,7 +131,7 @@ func TestPause_DoesNotSpreadToAnotherProgramThatTakesOverItsSubjects(t *testing.
 			if startsFirst {
 				runOnce("worker", "jobs.mail")
 			}
-			d.exec(`SELECT jetbox.set_pause('JOBS', 'exports', now() + interval '1 hour', '{jobs.export}')`)
+			d.exec(`SELECT jetbox.pause_queue('JOBS', 'exports', now() + interval '1 hour', 'ada')`)
 			if !startsFirst {
 				runOnce("worker", "jobs.mail")
 			}

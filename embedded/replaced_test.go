@@ -132,7 +132,7 @@ func TestRun_DoesNotReviveAMessageThatOutlivedItsMaxAgeWhileNothingRan(t *testin
 	stop := d.start(cfg, record("jobs.a"))
 	d.send("jobs.a", 1)
 	d.awaitHandled("1")
-	d.exec(`SELECT jetbox.set_pause('JOBS', 'worker', now() + interval '1 day', NULL)`)
+	d.exec(`SELECT jetbox.pause_queue('JOBS', 'worker', now() + interval '1 day', 'ada')`)
 	stop()
 	stop = d.start(cfg, record("jobs.a"))
 	d.send("jobs.a", 2)
@@ -149,7 +149,7 @@ func TestRun_KeepsAPauseUntilItIsLiftedWhicheverServerLeads(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
 	d := newDeployment(t)
-	const pauseSQL = `SELECT jetbox.set_pause('JOBS', $1, now() + $2::interval, '{jobs.a}')`
+	const pauseSQL = `SELECT jetbox.pause_queue('JOBS', $1, now() + $2::interval, 'ada')`
 	var cfg embedded.Config
 	cfg.Dir = t.TempDir()
 	stop := d.start(cfg, record("jobs.a"))
@@ -421,7 +421,7 @@ func TestRun_PublishesAJobOnceAfterTheRenameOfItsStreamIsRolledBack(t *testing.T
 	d.send("jobs.a", 1)
 	d.awaitHandled("1")
 	stop()
-	d.exec(`SELECT jetbox.set_pause('JOBS', 'worker', now() + interval '1 hour', '{jobs.a}')`)
+	d.exec(`SELECT jetbox.pause_queue('JOBS', 'worker', now() + interval '1 hour', 'ada')`)
 	stop = d.start(old, record("jobs.a"))
 	d.send("jobs.a", 2)
 	d.awaitPublished()
@@ -456,7 +456,7 @@ func TestRun_DoesNotPauseAnExistingQueueThatTakesOverFromAPausedOne(t *testing.T
 	d.send("jobs.export", 1)
 	d.awaitHandled("1")
 	d.await("both queues", `SELECT count(*) = 2 FROM jetbox.consumer WHERE queue`)
-	d.exec(`SELECT jetbox.set_pause('JOBS', 'worker-bulk', now() + interval '1 hour', '{jobs.export}')`)
+	d.exec(`SELECT jetbox.pause_queue('JOBS', 'worker-bulk', now() + interval '1 hour', 'ada')`)
 	stop()
 	stop = d.start(embedded.Config{}, record("jobs.mail"), record("jobs.export"))
 	d.send("jobs.mail", 2)

@@ -45,8 +45,6 @@ var upkeep = map[string][]string{
 	"jetbox_api": {
 		`DELETE FROM jetbox.idempotency_key WHERE (owner, key) IN (SELECT owner, key FROM jetbox.idempotency_key LIMIT 1 FOR UPDATE SKIP LOCKED)`,
 		`DELETE FROM jetbox.operator_action WHERE at < now() - interval '400 days'`,
-		`DELETE FROM jetbox.flow_minute WHERE minute < now() - interval '1 hour'`,
-		`INSERT INTO jetbox.flow_minute (minute, pending, waiting, enqueued, done) VALUES (now(), 0, '{}', 0, 0)`,
 		`UPDATE jetbox.relay_lease SET paused_until = now()`,
 		`UPDATE jetbox.running SET stop = true WHERE message_id IN (SELECT message_id FROM jetbox.running FOR UPDATE SKIP LOCKED)`,
 		`SELECT jetbox.progress('w', gen_random_uuid()::text, NULL, 40, 'packing', '')`,

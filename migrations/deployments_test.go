@@ -12,13 +12,13 @@ INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('WORK', '^jobs[.]',
 INSERT INTO jetbox.former_stream (name, takes, queue, confirmed) VALUES ('JOBS', '^jobs[.]', true, 0);
 INSERT INTO jetbox.consumer (stream, name, confirmed) VALUES ('JOBS', 'worker', 0), ('WORK', 'worker', 0), ('THEIRS', 'worker', NULL)`
 
-func TestSetPause_AlsoAppliesAfterTheRenameOfAStreamIsRolledBack(t *testing.T) {
+func TestPauseQueue_AlsoAppliesAfterTheRenameOfAStreamIsRolledBack(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
 	must(t, db, renamedSQL)
 	must(t, db, `INSERT INTO jetbox.worker_handlers (worker, stream, consumer, subjects, handled)
 			SELECT gen_random_uuid(), stream, name, '', CASE stream WHEN 'THEIRS' THEN '{mail.a}'::text[] ELSE '{jobs.a}' END FROM jetbox.consumer;
-		SELECT jetbox.set_pause('WORK', 'worker', now() + interval '1 hour', '{jobs.a}')`)
+		SELECT jetbox.pause_queue('WORK', 'worker', now() + interval '1 hour', 'ada')`)
 	if got := ask[string](t, db, `SELECT string_agg(stream, ' ' ORDER BY stream) FROM jetbox.consumer WHERE jetbox.queue_paused_until(stream, name) > now()`); got != "JOBS WORK" {
 		t.Errorf("the consumers of %s are paused, want JOBS and WORK", got)
 	}

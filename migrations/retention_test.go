@@ -124,19 +124,17 @@ func TestMaintainInbox_RemembersAJobFromTheFutureUntilItsWeekHasPassed(t *testin
 	}
 }
 
-func TestLoadMessages_KeepsAPinnedJobFromWorkersOfSchema160(t *testing.T) {
+func TestLoadMessages_AcceptsAnOldJobOnlyIfItIsPinned(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
-	const kindSQL = `SELECT coalesce(min(kind), 'new') FROM jetbox.load_messages('worker', ARRAY[$1::uuid], CASE WHEN $2 THEN ARRAY[jetbox.id_day($1)] END, '{}', '5s', '', NULL)`
+	const kindSQL = `SELECT coalesce(min(kind), 'new') FROM jetbox.load_messages('worker', ARRAY[$1::uuid], NULL, '{}', '5s', '', NULL)`
 	id := ask[uuid.UUID](t, db, `SELECT jetbox.uuidv7_at(now() - interval '1 year')`)
-	if got := ask[string](t, db, kindSQL, id, false); got != "forgotten" {
+	if got := ask[string](t, db, kindSQL, id); got != "forgotten" {
 		t.Errorf("an old message is %s, want forgotten", got)
 	}
 	must(t, db, `SELECT jetbox.pin_ids(ARRAY[$1::uuid])`, id)
-	for schema160, want := range map[bool]string{false: "new", true: "running"} {
-		if got := ask[string](t, db, kindSQL, id, schema160); got != want {
-			t.Errorf("a pinned job is %s, want %s (schema 160: %t)", got, want, schema160)
-		}
+	if got := ask[string](t, db, kindSQL, id); got != "new" {
+		t.Errorf("a pinned job is %s, want new", got)
 	}
 }
 

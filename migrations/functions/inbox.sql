@@ -31,7 +31,7 @@ RETURNS TABLE (ended uuid[], attempts boolean, answers boolean, cursors boolean,
 		EXISTS (SELECT FROM jetbox.consumer c WHERE c.name <> consumer_name) AS other_consumers
 $$;
 
--- inbox_state returns what the inbox knows about the messages ids. It ignores days, which workers of schema 160 pass. A new message has no row. Other
+-- inbox_state returns what the inbox knows about the messages ids. It ignores the argument "days". A new message has no row. Other
 -- messages have one row for each kind of fact that applies:
 --
 --   done      consumer_name, or another consumer of the same work queue, has finished the message

@@ -7,9 +7,7 @@
 --   later      its next attempt is more than long_delay away; failing_for is the remaining time
 --   postponed  its next attempt is not due, and the message is waiting in Postgres
 --
--- A row of the kind forgotten means that the inbox cannot tell whether the message has been processed. Only workers of schema 160 pass the
--- argument "days". They would turn a message with a pinned ID (retention.sql) into a dead letter, so the function tells them that the
--- message is running, and they leave it to a newer worker.
+-- A row of the kind forgotten means that the inbox cannot tell whether the message has been processed. The argument "days" is ignored.
 --
 -- An attempt whose failure is recorded has ended, even if it is still listed as running. An attempt that was only recorded in advance,
 -- whose error begins with the argument "unfinished", has not ended. A worker records a call's outcome before it stops listing the call,
@@ -42,9 +40,9 @@ BEGIN
 	END IF;
 	-- The days around today always have a partition. This check comes after inbox_state, because a record may expire in between.
 	IF jetbox.first_id(current_date - 1) > ANY (ids) OR jetbox.first_id(current_date + 2) <= ANY (ids) THEN
-		RETURN QUERY SELECT k.id, CASE WHEN days IS NULL THEN 'forgotten' ELSE 'running' END, 0, '', '', interval '10 seconds', interval '0', '', '', 0::bigint, NULL::text[]
+		RETURN QUERY SELECT k.id, 'forgotten', 0, '', '', interval '0', interval '0', '', '', 0::bigint, NULL::text[]
 		FROM unnest(ids) AS k (id) WHERE CASE WHEN jetbox.id_day(k.id) IN ('-infinity', current_date - 1, current_date, current_date + 1) THEN false
-			WHEN days IS NULL THEN NOT jetbox.inbox_covers(jetbox.look_up_day(k.id)) ELSE jetbox.look_up_day(k.id) = '-infinity' END;
+			ELSE NOT jetbox.inbox_covers(jetbox.look_up_day(k.id)) END;
 	END IF;
 	IF exist.checks THEN
 		RETURN QUERY SELECT NULL::uuid, c.kind, 0, '', '', interval '0', interval '0', c.pattern, c.key, c.version, c.work_queues

@@ -65,28 +65,8 @@ BEGIN
 	RETURN EXISTS (SELECT FROM jetbox.subject_pause p WHERE (p.stream, p.consumer) = ($1, $2) AND p.until > clock_timestamp());
 END $$;
 
--- The remaining functions are for the daemons of schema 160, which expect NATS to enforce a pause. The functions report only a consumer's
--- own pause, so these daemons never copy a pause from another consumer.
-CREATE OR REPLACE FUNCTION jetbox.pauses(stream text, name text) RETURNS TABLE (own boolean, filters text[], until timestamptz)
-LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-	SELECT true, jetbox.queue_subjects($1, $2), coalesce((SELECT max(p.until) FROM jetbox.subject_pause p WHERE (p.stream, p.consumer) = ($1, $2)), 'epoch')
-$$;
-
-CREATE OR REPLACE FUNCTION jetbox.set_pause(stream text, name text, until timestamptz, filters text[], OUT previous timestamptz)
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-BEGIN
-	SELECT p.until INTO previous FROM jetbox.pauses($1, $2) p;
-	PERFORM jetbox.pause_queue($1, $2, $3, session_user);
-END $$;
-
-CREATE OR REPLACE FUNCTION jetbox.adopt_pause(stream text, name text, until timestamptz, filters text[]) RETURNS void LANGUAGE sql AS '';
-CREATE OR REPLACE FUNCTION jetbox.unhandled_pause(stream text, subject text) RETURNS timestamptz LANGUAGE plpgsql STABLE AS $$ BEGIN RETURN jetbox.paused_until($2, ''); END $$;
-CREATE OR REPLACE FUNCTION jetbox.pause_subjects(c jetbox.consumer) RETURNS text[] LANGUAGE sql STABLE AS 'SELECT c.has_handled';
-
 REVOKE EXECUTE ON FUNCTION jetbox.queue_subjects(text, text), jetbox.store_queue_pause(text, text, text, text[], timestamptz, text), jetbox.pause_queue(text, text, timestamptz, text),
-	jetbox.queue_paused_until(text, text), jetbox.is_paused(text, text), jetbox.pauses(text, text), jetbox.set_pause(text, text, timestamptz, text[]),
-	jetbox.adopt_pause(text, text, timestamptz, text[]), jetbox.unhandled_pause(text, text), jetbox.pause_subjects(jetbox.consumer) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.pause_queue(text, text, timestamptz, text), jetbox.queue_paused_until(text, text), jetbox.pause_subjects(jetbox.consumer),
-	jetbox.set_pause(text, text, timestamptz, text[]) TO jetbox_api, jetbox_operator;
-GRANT EXECUTE ON FUNCTION jetbox.queue_paused_until(text, text), jetbox.adopt_pause(text, text, timestamptz, text[]), jetbox.pauses(text, text), jetbox.is_paused(text, text) TO jetbox_worker;
+	jetbox.queue_paused_until(text, text), jetbox.is_paused(text, text) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.pause_queue(text, text, timestamptz, text), jetbox.queue_paused_until(text, text) TO jetbox_api, jetbox_operator;
+GRANT EXECUTE ON FUNCTION jetbox.queue_paused_until(text, text), jetbox.is_paused(text, text) TO jetbox_worker;
 GRANT SELECT ON jetbox.subject_pause TO jetbox_relay;

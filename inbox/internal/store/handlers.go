@@ -30,7 +30,7 @@ type Declaration struct {
 	Scope       []string   `json:"scope"`
 	Timeout     Interval   `json:"timeout"`
 	Fallback    bool       `json:"fallback"`
-	ReadsPauses bool       `json:"reads_pauses"` // the worker does not need a queue's pause in NATS
+	ReadsPauses bool       `json:"reads_pauses"` // always true; commands of schema 201 would otherwise also pause the queue in NATS
 	Config      string     `json:"config"`
 	Since       *time.Time `json:"since"` // nil until the declaration has been stored
 

@@ -27,12 +27,7 @@ func PauseRelay(ctx context.Context, db database.DB, actor string, d time.Durati
 	return audit.Do(ctx, db, did, func(tx pgx.Tx) error { return control.Pause(ctx, tx, d) })
 }
 
-const (
-	pauseQueueSQL = `SELECT jetbox.pause_queue($1, $2, now() + $3::interval, $4)`
-	// oldWorkersSQL reports whether a worker of schema 160 is running the queue. Such a worker would fetch and park the whole backlog of a
-	// paused queue.
-	oldWorkersSQL = `SELECT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = ($1, $2) AND jetbox.is_live(d) AND d.reads_pauses IS NULL)`
-)
+const pauseQueueSQL = `SELECT jetbox.pause_queue($1, $2, now() + $3::interval, $4)`
 
 // PauseConsumer pauses a consumer for d, or resumes it if d is zero. The pause of a worker's queue is stored in Postgres, and any other
 // consumer is paused in NATS. If js is nil, only Postgres is changed, and the error is ErrNeedsNATS if that is not enough.
@@ -49,18 +44,15 @@ func PauseConsumer(ctx context.Context, db database.DB, js jetstream.JetStream, 
 		}
 	}
 	return audit.Do(ctx, db, audit.Entry{Actor: actor, Action: pauseAction(d), Consumer: &consumer}, func(tx pgx.Tx) error {
-		var isQueue, hasOldWorkers bool
-		err := tx.QueryRow(ctx, oldWorkersSQL, stream, consumer).Scan(&hasOldWorkers)
-		if err == nil {
-			err = tx.QueryRow(ctx, pauseQueueSQL, stream, consumer, d, actor).Scan(&isQueue)
-		}
+		var isQueue bool
+		err := tx.QueryRow(ctx, pauseQueueSQL, stream, consumer, d, actor).Scan(&isQueue)
 		switch {
 		case err != nil:
 			return fmt.Errorf("%s consumer %s: %w", pauseAction(d), consumer, err)
 		case missing != nil && !isQueue:
 			err = missing
 		case missing != nil:
-		case d > 0 && (!isQueue || hasOldWorkers || c.CachedInfo().Paused):
+		case d > 0 && (!isQueue || c.CachedInfo().Paused):
 			_, err = js.PauseConsumer(ctx, stream, consumer, time.Now().Add(d))
 		case d == 0 && c.CachedInfo().Paused:
 			_, err = js.ResumeConsumer(ctx, stream, consumer)

@@ -10,7 +10,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-func TestPauseConsumer_UsesNATSOnlyForForeignConsumersAndOldWorkers(t *testing.T) {
+func TestPauseConsumer_UsesNATSOnlyForForeignConsumers(t *testing.T) {
 	t.Parallel()
 	db, prefix := testenv.Database(t), testenv.Subject(t)
 	stream := testenv.Stream(t, jetstream.StreamConfig{Subjects: []string{prefix + ".>"}}).Name
@@ -18,9 +18,9 @@ func TestPauseConsumer_UsesNATSOnlyForForeignConsumersAndOldWorkers(t *testing.T
 	if err != nil {
 		t.Fatal(err)
 	}
-	testenv.Exec(t, db, `INSERT INTO jetbox.worker_handlers (worker, stream, consumer, subjects, handled, expires_at, reads_pauses)
-		VALUES (gen_random_uuid(), $1, 'new', '', '{jobs.a}', now() + '2 minutes', true), (gen_random_uuid(), $1, 'old', '', '{jobs.b}', now() + '2 minutes', NULL)`, stream)
-	for name, want := range map[string][2]bool{"new": {true, false}, "old": {true, true}, "foreign": {false, true}} {
+	testenv.Exec(t, db, `INSERT INTO jetbox.worker_handlers (worker, stream, consumer, subjects, handled, expires_at)
+		VALUES (gen_random_uuid(), $1, 'new', '', '{jobs.a}', now() + '2 minutes')`, stream)
+	for name, want := range map[string][2]bool{"new": {true, false}, "foreign": {false, true}} {
 		c, err := js.CreateConsumer(t.Context(), stream, jetstream.ConsumerConfig{Durable: name})
 		if err != nil {
 			t.Fatal(err)
