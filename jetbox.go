@@ -155,6 +155,15 @@ func CancelScheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID) error {
 	return nil
 }
 
+const cancelSQL = `SELECT jetbox.cancel($1)`
+
+// Cancel cancels a job as part of tx, whether it is scheduled, waiting or running. It returns false if the job has already ended or is
+// unknown. A running handler is stopped and its transaction is rolled back, but its effects outside of Postgres remain. Keep tx short,
+// because a worker that reaches the job waits for it.
+func Cancel(ctx context.Context, tx pgx.Tx, id uuid.UUID) (cancelled bool, err error) {
+	return database.Value[bool](ctx, tx, "jetbox: cancel a job", cancelSQL, id)
+}
+
 const rescheduleSQL = `SELECT jetbox.reschedule($1, $2)`
 
 // Reschedule moves a scheduled message to runAt as part of tx. The message keeps its ID. Like [CancelScheduled],

@@ -1,4 +1,4 @@
--- A function that applications can use in their tests.
+-- Functions that applications can use in their tests.
 
 -- enqueued returns the jobs that the current transaction has enqueued or scheduled, in order. run_at is NULL unless the job
 -- is scheduled. It shows no job of any other transaction, so the role jetbox_producer may call it.
@@ -23,5 +23,17 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS
 	) j ORDER BY j.run_at NULLS FIRST, j.id
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.enqueued() FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.enqueued() TO jetbox_producer;
+-- enqueued_jobs is like enqueued, but returns each ID once and omits cancelled jobs. For the final job of a batch, "after" lists the members.
+CREATE OR REPLACE FUNCTION jetbox.enqueued_jobs()
+RETURNS TABLE (message_id uuid, subject text, key text, headers json, payload json, run_at timestamptz, unique_key text, after uuid[])
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+	WITH job AS MATERIALIZED (SELECT DISTINCT ON (e.message_id) * FROM jetbox.enqueued() WITH ORDINALITY e ORDER BY e.message_id, e.ordinality)
+	SELECT j.message_id, j.subject, j.key, j.headers, j.payload, j.run_at,
+		coalesce((SELECT jsonb_object_agg(o.message_id, o.unique_key) FROM jetbox.outbox o WHERE o.xid = pg_current_xact_id_if_assigned()) ->> j.message_id::text,
+			(SELECT min(s.unique_key) FROM jetbox.scheduled s WHERE s.message_id = j.message_id)),
+		(SELECT ARRAY (SELECT m.message_id FROM jetbox.batch_member m WHERE m.batch = b.message_id) FROM jetbox.batch b WHERE b.message_id = j.message_id)
+	FROM job j WHERE j.message_id NOT IN (SELECT e.id FROM jetbox.ends(ARRAY (SELECT job.message_id FROM job)) e WHERE e.ended_as = 'cancelled') ORDER BY j.ordinality
+$$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.enqueued(), jetbox.enqueued_jobs() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.enqueued(), jetbox.enqueued_jobs() TO jetbox_producer;

@@ -63,9 +63,10 @@ BEGIN
 		AND NOT EXISTS (SELECT FROM jetbox.outbox o WHERE o.message_id = p.message_id OFFSET 0);
 END $$;
 
--- move_payload reassigns a large payload when a message gets a new ID or takes over another message's payload.
+-- move_payload reassigns a large payload when a message gets a new ID or takes over another message's payload. It is STRICT,
+-- because the error for a NULL ID would quote the payload.
 CREATE OR REPLACE FUNCTION jetbox.move_payload(was uuid, now_of uuid) RETURNS void
-LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off AS $$
+LANGUAGE sql STRICT SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off AS $$
 	UPDATE jetbox.large_payload p SET message_id = now_of WHERE p.message_id = was
 $$;
 

@@ -42,9 +42,15 @@ $$;
 
 -- reschedule moves a scheduled message to another time. It returns false if the message is not scheduled, or has already been enqueued.
 CREATE OR REPLACE FUNCTION jetbox.reschedule(message_id uuid, run_at timestamptz) RETURNS boolean
-LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-	WITH moved AS (UPDATE jetbox.scheduled s SET run_at = $2 WHERE s.message_id = $1 RETURNING s.id) SELECT count(*) > 0 FROM moved
-$$;
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+BEGIN
+	IF isfinite(run_at) IS NOT TRUE THEN -- the table's constraints would quote the whole row, which the caller may not be allowed to read
+		RAISE EXCEPTION 'run_at is NULL or infinite: pass a finite time, or cancel the job' USING SCHEMA = 'jetbox', TABLE = 'scheduled',
+			ERRCODE = CASE WHEN run_at IS NULL THEN 'not_null_violation' ELSE 'check_violation' END, CONSTRAINT = 'run_at_is_a_finite_time';
+	END IF;
+	UPDATE jetbox.scheduled s SET run_at = $2, headers = jetbox.with_due_time(s.headers, $2) WHERE s.message_id = $1;
+	RETURN FOUND;
+END $$;
 
 -- next_scheduled returns when the next message is due, or the next answer is late. It returns NULL if there is none, and
 -- while someone locks the table: the caller must renew the relay's lease.

@@ -50,6 +50,24 @@ BEGIN
 	SELECT m.id, 'unknown', 'unknown', NULL, NULL, NULL, false, NULL, NULL, NULL, NULL, NULL, NULL, NULL FROM missing m WHERE m.runs_as IS NULL;
 END $$;
 
+-- job describes one job for an application, as a JSON object. A job whose answer is committed is done, even if no worker has recorded the
+-- answer yet. Fields that are unknown are null.
+CREATE OR REPLACE FUNCTION jetbox.job(message_id uuid) RETURNS json
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+	RETURN (SELECT json_build_object('id', s.id, 'state', CASE WHEN answer.since IS NULL THEN s.state ELSE 'done' END, 'subject', s.subject,
+		'declined', coalesce(answer.is_no, s.declined), 'result', coalesce(answer.result, s.result), 'reason', s.reason,
+		'waits_for', CASE WHEN answer.since IS NULL THEN s.waits_for END, 'run_at', CASE WHEN answer.since IS NULL THEN s.run_at END,
+		'enqueued_at', coalesce((SELECT c.enqueued_at FROM jetbox.current_copy(ARRAY[s.id]) c), CASE WHEN jetbox.enqueued_at(s.id, NULL) <= s.changed_at THEN jetbox.enqueued_at(s.id, NULL) END),
+		'started_at', run.started_at, 'percent', run.percent, 'note', run.note, 'finished_at', CASE WHEN s.place IS NULL THEN s.changed_at ELSE answer.since END,
+		'errors', ARRAY (SELECT e - 'at' || jsonb_build_object('failed_at', e -> 'at') FROM jsonb_array_elements(CASE jsonb_typeof(s.errors) WHEN 'array' THEN s.errors END) e))
+	FROM jetbox.job_status(ARRAY[job.message_id]) s
+	LEFT JOIN LATERAL (SELECT a.since, d.* FROM jetbox.awaited a, jetbox.read_declined(a.result) d
+		WHERE s.place IS NOT NULL AND a.message_id = s.id AND a.early AND a.error IS NULL AND NOT a.ambiguous LIMIT 1) answer ON true
+	LEFT JOIN LATERAL (SELECT r.started_at, r.percent, r.note FROM jetbox.at_work r WHERE r.message_id = s.id
+		UNION ALL SELECT a.since, a.percent, a.note FROM jetbox.awaited a WHERE a.message_id = s.id AND NOT a.early LIMIT 1) run ON true);
+END $$;
+
 -- message_status is like job_status for a single job, but has fewer columns. Do not add columns, because daemons of earlier releases
 -- would reject them.
 CREATE OR REPLACE FUNCTION jetbox.message_status(wanted uuid)
@@ -153,8 +171,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	) AS r (name, locker) WHERE r.locker <> '0'
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.blocked_tables(), jetbox.job_status(uuid[], bigint), jetbox.left_to_do(text), jetbox.unpublished_subjects(int) FROM PUBLIC;
+REVOKE EXECUTE ON FUNCTION jetbox.blocked_tables(), jetbox.job_status(uuid[], bigint), jetbox.job(uuid), jetbox.left_to_do(text), jetbox.unpublished_subjects(int) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.unpublished_subjects(int) TO jetbox_relay;
-GRANT EXECUTE ON FUNCTION jetbox.job_status(uuid[], bigint), jetbox.message_status(uuid), jetbox.blocked_tables() TO jetbox_api, jetbox_operator;
+GRANT EXECUTE ON FUNCTION jetbox.job_status(uuid[], bigint), jetbox.job(uuid), jetbox.message_status(uuid), jetbox.blocked_tables() TO jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.left_to_do(text) TO jetbox_worker, jetbox_api, jetbox_operator;
 GRANT SELECT ON jetbox.outbox_status TO jetbox_api, jetbox_operator;

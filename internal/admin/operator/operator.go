@@ -53,27 +53,27 @@ func Cancel(ctx context.Context, db database.DB, actor string, id uuid.UUID, con
 	if err := database.Exec(ctx, db, "operator: ask running handlers to stop", stopSQL, []uuid.UUID{id}); err != nil {
 		return err
 	}
-	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
-		if err := CancelScheduled(ctx, tx, actor, id); !errors.Is(err, outbox.ErrNotScheduled) {
-			return err
-		}
-		cancelled, err := cancelUnscheduled(ctx, tx, id, consumers)
-		if err != nil {
-			return err
-		}
-		return audit.Record(ctx, tx, audit.Entry{Actor: actor, Action: audit.Cancel, MessageID: &cancelled})
+	var outcome string
+	err = database.Transact(ctx, db, func(tx pgx.Tx) (err error) {
+		outcome, err = database.Value[string](ctx, tx, "cancel "+id.String(), cancelSQL, id, actor, consumers)
+		return err
 	})
-	if errors.Is(err, inbox.ErrSettled) {
-		// A worker or another operator has finished the message concurrently.
-		if s, err = message.ReadStatus(ctx, db, id); err == nil {
-			err = &StateError{s}
-		}
+	switch {
+	case err != nil, outcome == "cancelled":
+		return err
+	case outcome == "forgotten":
+		return fmt.Errorf("cancel %s: %w", id, inbox.ErrForgotten)
 	}
-	if e, ok := errors.AsType[*StateError](err); ok && e.Status.Status == message.Cancelled {
-		return nil
+	if s, err = message.ReadStatus(ctx, db, id); err != nil || s.Status == message.Cancelled {
+		return err
 	}
-	return err
+	if outcome == "answered" { // the answer is final, although the worker has yet to record it
+		s.State, s.Status = jobfilter.Done, message.Done
+	}
+	return &StateError{s}
 }
+
+const cancelSQL = `SELECT jetbox.cancel_job($1, $2, $3)`
 
 // stopSQL tells running handlers that call jetbox.progress to roll back, which releases their lock on the message's inbox row. It
 // skips rows that are locked, because the transaction that holds the lock checks the inbox afterwards.
@@ -89,54 +89,6 @@ func CancelScheduled(ctx context.Context, db database.DB, actor string, id uuid.
 
 func scheduledCancellation(actor string, id uuid.UUID) audit.Entry {
 	return audit.Entry{Actor: actor, Action: audit.Cancel, MessageID: &id, Details: audit.Details(map[string]any{"scheduled": true})}
-}
-
-// openSQL returns the consumers that have not finished a message. It considers the consumers with an inbox in this database and
-// those in $4. If any consumer has already finished the message, it considers only the consumers that receive the message's
-// subject.
-const openSQL = `
-SELECT jetbox.open_for($1, CASE WHEN $2 THEN ARRAY (SELECT consumer FROM jetbox.readers($3))
-	ELSE jetbox.consumer_names($4) END)`
-
-const (
-	withdrawBatchSQL = `SELECT jetbox.withdraw_batches(ARRAY[$1::uuid])`
-	answeredSQL      = `SELECT jetbox.answered(ARRAY[$1::uuid])`
-)
-
-// cancelUnscheduled cancels a message that is not scheduled, and returns its current ID.
-func cancelUnscheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID, consumers []string) (uuid.UUID, error) {
-	answered, err := tx.Exec(ctx, answeredSQL, id)
-	if err != nil {
-		return id, fmt.Errorf("cancel %s: %w", id, err)
-	}
-	if answered.RowsAffected() == 0 {
-		if withdrawn, err := tx.Exec(ctx, withdrawBatchSQL, id); err != nil || withdrawn.RowsAffected() > 0 {
-			return id, err
-		}
-	}
-	// The status is read again, because the message may have left its schedule or its batch in the meantime.
-	s, err := message.ReadStatus(ctx, tx, id)
-	if err != nil {
-		return id, err
-	}
-	if answered.RowsAffected() > 0 && !s.Ended() { // the answer is final, although the worker has yet to record it
-		s.State, s.Status = jobfilter.Done, message.Done
-		return id, &StateError{s}
-	}
-	if s.Subject == nil || s.State == jobfilter.Published {
-		return id, &StateError{s}
-	}
-	if err := tx.QueryRow(ctx, openSQL, s.ID, s.Ended(), *s.Subject, consumers).Scan(&consumers); err != nil {
-		return id, fmt.Errorf("operator: list consumers: %w", err)
-	}
-	if len(consumers) == 0 { // the message may have ended since its status was read
-		return id, inbox.ErrSettled
-	}
-	err = pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error { return inbox.Cancel(ctx, tx, s.ID, *s.Subject, consumers...) })
-	if errors.Is(err, inbox.ErrForgotten) && s.Status == message.Queued && s.WaitsFor != nil {
-		err = nil // the job is too old for the inbox, but the audit entry records the cancellation and removes the job from jetbox.waiting
-	}
-	return s.ID, err
 }
 
 // RunNow makes a scheduled message due immediately.

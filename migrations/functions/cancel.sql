@@ -1,0 +1,66 @@
+-- Cancelling a single job. bulk.sql cancels many jobs together.
+
+-- cancel_job cancels a job for all consumers that have not finished it, and records that in the audit log. The argument "consumers" names
+-- further consumers, whose workers may not have started yet. The result is one of:
+--
+--   cancelled  the job will not run, and a handler that is running cannot commit
+--   answered   its answer is committed, although no worker has recorded it yet
+--   forgotten  its ID is older than the inbox's retention, so no worker would run it
+--   refused    it has ended, was published for other services, or is unknown
+CREATE OR REPLACE FUNCTION jetbox.cancel_job(wanted uuid, actor text, consumers text[]) RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+	was_scheduled boolean;
+	outcome text := 'cancelled';
+BEGIN
+	wanted := coalesce((SELECT r.runs_as FROM jetbox.renamed_job r WHERE r.message_id = wanted LIMIT 1), wanted);
+	DELETE FROM jetbox.scheduled s WHERE s.message_id = wanted;
+	was_scheduled := FOUND;
+	IF NOT was_scheduled THEN
+		outcome := jetbox.cancel_unscheduled(wanted, consumers);
+	END IF;
+	-- The trigger mark_cancelled releases the job's turn. The default time would be the start of the caller's transaction, which may be
+	-- earlier than the job itself.
+	INSERT INTO jetbox.operator_action (at, actor, action, message_id, details)
+	SELECT clock_timestamp(), cancel_job.actor, 'cancel', wanted, CASE WHEN was_scheduled THEN '{"scheduled": true}'::jsonb ELSE '{}' END WHERE outcome = 'cancelled';
+	RETURN outcome;
+END $$;
+
+-- cancel_unscheduled closes the job's open batch, or records the job in the inbox, so that workers skip it.
+CREATE OR REPLACE FUNCTION jetbox.cancel_unscheduled(wanted uuid, consumers text[]) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+	is_answered CONSTANT boolean := EXISTS (SELECT FROM jetbox.answered(ARRAY[wanted]));
+	has_ended boolean;
+	job record;
+BEGIN
+	IF NOT is_answered AND EXISTS (SELECT FROM jetbox.withdraw_batches(ARRAY[wanted])) THEN
+		RETURN 'cancelled';
+	END IF;
+	SELECT s.state, s.status, s.subject, s.place, s.waits_for INTO job FROM jetbox.job_status(ARRAY[wanted]) s;
+	has_ended := job.place IS NULL;
+	IF is_answered AND NOT has_ended THEN
+		RETURN 'answered';
+	END IF;
+	consumers := jetbox.open_for(wanted, CASE WHEN has_ended THEN ARRAY (SELECT r.consumer FROM jetbox.readers(job.subject) r) ELSE jetbox.consumer_names(consumers) END);
+	IF job.subject IS NULL OR job.state = 'published' OR consumers = '{}' THEN
+		RETURN 'refused';
+	ELSIF NOT jetbox.inbox_covers(jetbox.inbox_day(wanted)) THEN -- the audit entry alone removes a job from jetbox.waiting
+		RETURN CASE WHEN job.status = 'queued' AND job.waits_for IS NOT NULL THEN 'cancelled' ELSE 'forgotten' END;
+	ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
+		PERFORM jetbox.check_snapshot(wanted, consumers);
+	END IF;
+	INSERT INTO jetbox.inbox (message_id, consumer, day, subject, ended_as, cancelled)
+	SELECT DISTINCT wanted, c.name, jetbox.inbox_day(wanted), job.subject, 'cancelled', true FROM unnest(consumers) AS c (name) ORDER BY c.name;
+	RETURN 'cancelled';
+EXCEPTION WHEN unique_violation THEN -- a worker or another cancellation has committed first
+	RETURN 'refused';
+END $$;
+
+-- cancel cancels a job as part of the caller's transaction. It returns false if the job has already ended or is unknown.
+CREATE OR REPLACE FUNCTION jetbox.cancel(message_id uuid) RETURNS boolean LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+	SELECT CASE WHEN message_id IS NULL THEN false ELSE jetbox.cancel_job(message_id, session_user, NULL) = 'cancelled' END
+$$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.cancel_job(uuid, text, text[]), jetbox.cancel_unscheduled(uuid, text[]), jetbox.cancel(uuid) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.cancel_job(uuid, text, text[]) TO jetbox_api, jetbox_operator;
+GRANT EXECUTE ON FUNCTION jetbox.cancel(uuid) TO jetbox_producer, jetbox_worker, jetbox_api, jetbox_operator;

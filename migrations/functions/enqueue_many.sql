@@ -1,0 +1,57 @@
+-- Enqueueing many jobs in one statement, for clients that cannot easily pass arrays.
+
+-- with_due_time sets the header Scheduled-At, unless the headers have no room for it. The header is for jobs whose ID does not contain the
+-- time at which they are due: a job with an ID of the application's choice, or a job that has been moved.
+CREATE OR REPLACE FUNCTION jetbox.with_due_time(headers json, run_at timestamptz) RETURNS json LANGUAGE sql AS $$
+	SELECT CASE WHEN jetbox.utf8_length(h::text) <= 8192 THEN h::json ELSE headers END FROM jsonb_concat(coalesce(headers::jsonb, '{}'),
+		jsonb_build_object('Scheduled-At', to_char(greatest(run_at, clock_timestamp()) AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"'))) h
+$$;
+
+-- insert_jobs is like enqueue_many, but its errors do not say which job is invalid.
+CREATE OR REPLACE FUNCTION jetbox.insert_jobs(jobs json) RETURNS SETOF uuid LANGUAGE plpgsql AS $$
+BEGIN
+	RETURN QUERY WITH job AS MATERIALIZED (
+		SELECT coalesce(j.message_id, jetbox.uuidv7_at(greatest(j.run_at, clock_timestamp()))) AS id, j.subject, j.payload_text::json AS payload, j.key,
+			CASE WHEN j.message_id IS NULL THEN j.headers ELSE jetbox.with_due_time(j.headers, j.run_at) END AS headers, j.unique_key, j.wait, j.longest_wait, j.run_at
+		FROM json_to_recordset(jobs)
+			AS j (subject text, payload_text text, key text, headers json, message_id uuid, unique_key text, wait interval, longest_wait interval, run_at timestamptz)
+	), enqueued AS (
+		INSERT INTO jetbox.outbox (message_id, subject, payload, key, headers, unique_key, wait, longest_wait)
+		SELECT id, subject, payload, key, headers, unique_key, wait, longest_wait FROM job WHERE run_at IS NULL
+	), scheduled AS (
+		INSERT INTO jetbox.scheduled (message_id, subject, payload, key, headers, unique_key, wait, longest_wait, run_at) SELECT * FROM job WHERE run_at IS NOT NULL
+	)
+	SELECT id FROM job;
+END $$;
+
+-- enqueue_many enqueues or schedules the jobs in a JSON array, and returns their IDs in the same order. docs/reference.md lists the fields
+-- of a job. The payload is passed as text, because Postgres cannot extract a value that contains the escape for a zero byte.
+CREATE OR REPLACE FUNCTION jetbox.enqueue_many(jobs json) RETURNS SETOF uuid LANGUAGE plpgsql AS $$
+DECLARE
+	job json;
+	n int := 0;
+	rule text;
+BEGIN
+	IF json_array_length(jobs) = 1 THEN -- catching errors takes a subtransaction, and a loop of single calls would open too many
+		RETURN QUERY SELECT * FROM jetbox.insert_jobs(jobs);
+		RETURN;
+	END IF;
+	BEGIN
+		RETURN QUERY SELECT * FROM unnest(ARRAY (SELECT * FROM jetbox.insert_jobs(jobs))); -- the array returns no ID unless all jobs are valid
+		RETURN;
+	EXCEPTION WHEN data_exception OR integrity_constraint_violation THEN
+		NULL; -- insert the jobs one at a time, to find the invalid one
+	END;
+	BEGIN
+		FOR job IN SELECT * FROM json_array_elements(jobs) LOOP
+			RETURN QUERY SELECT * FROM jetbox.insert_jobs(json_build_array(job));
+			n := n + 1;
+		END LOOP;
+	EXCEPTION WHEN data_exception OR integrity_constraint_violation THEN
+		GET STACKED DIAGNOSTICS rule = CONSTRAINT_NAME;
+		RAISE EXCEPTION 'job at index % is invalid, so no job was enqueued: %', n, SQLERRM USING ERRCODE = 'check_violation', SCHEMA = 'jetbox', TABLE = 'outbox', CONSTRAINT = rule;
+	END;
+END $$;
+
+GRANT EXECUTE ON FUNCTION jetbox.with_due_time(json, timestamptz), jetbox.insert_jobs(json), jetbox.enqueue_many(json)
+	TO jetbox_producer, jetbox_worker, jetbox_api, jetbox_operator;
