@@ -46,9 +46,9 @@ type WorkerConfig struct {
 	BatchSize int
 	// Concurrency is how many batches run at once, each on a connection to Postgres: see Connections. Zero means 8.
 	Concurrency int
-	// Calls is the maximum number of concurrent calls of the handlers created with On. A handler's concurrency is reduced while its calls time
-	// out or report that they are busy. Zero means 32, in which case each handler starts with four concurrent calls, unless its timeout is
-	// above 30 s.
+	// Calls is the maximum number of concurrent calls of the handlers created with On. A handler's concurrency is reduced while it reports
+	// that it is busy. Zero means 32, in which case each handler starts with four concurrent calls, unless its timeout is above 30 s, and
+	// timeouts can reduce its concurrency too.
 	Calls int
 	// Queues declares named queues, to which [Handler.InQueue] assigns handlers. Each queue uses a consumer of its own, named after
 	// Consumer and the queue, as in worker-bulk. The stream must be a work queue.
@@ -184,6 +184,10 @@ func (c WorkerConfig) validate(handlers []Handler) error {
 		seen[h.Subject] = true
 		check(h.Limits.MaxAttempts >= 0, "handler for %s: MaxAttempts %d is negative", h.Subject, h.Limits.MaxAttempts)
 		check(h.Limits.GiveUpAfter >= 0, "handler for %s: GiveUpAfter %v is negative", h.Subject, h.Limits.GiveUpAfter)
+		check(h.Limits.RetryDelay >= 0, "handler for %s: RetryDelay %v is negative", h.Subject, h.Limits.RetryDelay)
+		check(h.Limits.MaxRetryDelay == 0 || h.Limits.MaxRetryDelay >= h.Limits.RetryDelay,
+			"handler for %s: MaxRetryDelay %v is shorter than RetryDelay %v", h.Subject, h.Limits.MaxRetryDelay, h.Limits.RetryDelay)
+		check(h.Limits.FreeSlotAfter >= 0, "handler for %s: FreeSlotAfter %v is negative", h.Subject, h.Limits.FreeSlotAfter)
 		check(h.Limits.Timeout >= 0 && h.Limits.Timeout <= day, "handler for %s: Timeout %v is not between 0 and 24h", h.Subject, h.Limits.Timeout)
 		check(h.Limits.Grace >= 0 && h.Limits.Grace <= max(c.DrainTimeout, 0), "handler for %s: Grace %v is not between 0 and DrainTimeout", h.Subject, h.Limits.Grace)
 		check(h.Limits.AnswerWithin >= 0 && h.Limits.AnswerWithin <= c.Retention/2,
@@ -212,8 +216,9 @@ func (c WorkerConfig) ready(handlers []Handler, log *slog.Logger) []*delivery.Ha
 
 // retryDelay returns the delays between the attempts of a handler.
 func (c WorkerConfig) retryDelay(l delivery.Limits) verdict.RetryDelay {
-	doubling := verdict.DoublingRetryDelay(c.RetryDelay, verdict.LongestDelay(l.GiveUpAfter))
-	if c.Retry == nil {
+	longest := cmp.Or(l.MaxRetryDelay, max(l.RetryDelay, verdict.LongestDelay(l.GiveUpAfter)))
+	doubling := verdict.DoublingRetryDelay(cmp.Or(l.RetryDelay, c.RetryDelay), longest)
+	if c.Retry == nil || l.RetryDelay > 0 || l.MaxRetryDelay > 0 {
 		return doubling
 	}
 	return func(attempt int, err error) (delay time.Duration) {

@@ -100,6 +100,15 @@ type Limits struct {
 	// Grace is how long a handler created with On needs to clean up after its context has been cancelled. During a shutdown, the
 	// context is cancelled that long before WorkerConfig.DrainTimeout ends.
 	Grace time.Duration
+	// RetryDelay is the delay after the first failed attempt. It doubles after each further attempt, and jitter shortens it by up to
+	// half. Zero means the worker's. If this field or MaxRetryDelay is set, WorkerConfig.Retry does not apply to the handler.
+	RetryDelay time.Duration
+	// MaxRetryDelay is the longest delay between attempts. Zero means the longest of RetryDelay, five minutes and 1/24 of GiveUpAfter.
+	MaxRetryDelay time.Duration
+	// FreeSlotAfter applies to a handler created with On. A call that is still running this long after its timeout stops counting toward
+	// WorkerConfig.Calls, but still holds its job, its key and its share of any limit. At most Calls slots are freed. If the calls that
+	// replace them hang too, Worker.Ready fails. Zero means that a call keeps its slot.
+	FreeSlotAfter time.Duration
 }
 
 // Subject returns the subject or pattern that h handles.

@@ -31,6 +31,9 @@ type Message[T any] struct {
 	Cursor string
 	// StoredAt is when the stream stored the message, by the broker's clock, or the one that it came along with.
 	StoredAt time.Time
+	// EnqueuedAt is when the job was enqueued or, if it was scheduled, when it was due. A next step has the time of its predecessor. It is
+	// zero if the ID is not a UUIDv7 and there is no header Scheduled-At.
+	EnqueuedAt time.Time
 
 	consumer string
 }
@@ -46,7 +49,7 @@ func newMessage[T any](d *delivery.Delivery) (Message[T], error) {
 	return Message[T]{
 		ID: d.Env.ID, Subject: d.Subject(), Key: d.Env.Key, Headers: http.Header(d.Env.Headers).Clone(),
 		ContentType: p.ContentType, Payload: payload,
-		Attempt: d.Attempt, Cursor: d.Cursor, StoredAt: d.Meta.Timestamp, consumer: d.Worker(),
+		Attempt: d.Attempt, Cursor: d.Cursor, StoredAt: d.Meta.Timestamp, EnqueuedAt: d.DueAt(), consumer: d.Worker(),
 	}, err
 }
 

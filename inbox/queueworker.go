@@ -156,7 +156,7 @@ func (w *queueWorker) problem() error {
 	case connection == nil:
 		return errors.New("inbox: not connected to NATS yet")
 	}
-	if err := cmp.Or(connection.Check(), w.postgres.Outage()); err != nil {
+	if err := cmp.Or(connection.Check(), w.postgres.Outage(), w.slots.calls.Check()); err != nil {
 		return fmt.Errorf("inbox: %w", err)
 	}
 	return nil

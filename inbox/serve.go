@@ -27,23 +27,7 @@ import (
 // interruptions are the errors after which the worker abandons its connection and reconnects.
 var interruptions = []error{broker.ErrSilent, broker.ErrChanged, broker.ErrClosed, broker.ErrLost, wait.ErrCutOff}
 
-// slots are semaphores that limit concurrency across all of the worker's connections.
-type slots struct{ batches, calls chan struct{} }
-
-// runInSlots starts one goroutine for each slot. Each goroutine calls run as soon as it has acquired a slot, unless ctx
-// is done first.
-func runInSlots(ctx context.Context, all *sync.WaitGroup, slots chan struct{}, run func()) {
-	for range cap(slots) {
-		all.Go(func() {
-			select {
-			case slots <- struct{}{}:
-				defer func() { <-slots }()
-				run()
-			case <-ctx.Done():
-			}
-		})
-	}
-}
+type slots struct{ batches, calls *delivery.Slots }
 
 // serve processes the messages of one connection until ctx is done or an error occurs. Handlers that have already
 // started keep running under the context "work". serve returns a function, finish, that waits for these handlers. The
@@ -70,8 +54,8 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	ctx, stop := context.WithCancelCause(ctx)
 	var processors, keepers sync.WaitGroup
 	batches.Outside = calls.Queue
-	runInSlots(open, &processors, w.slots.batches, func() { batches.Run(work) })
-	runInSlots(open, &processors, w.slots.calls, func() { calls.Run(work) })
+	w.slots.batches.Run(open, &processors, func(*delivery.Slot) { batches.Run(work) })
+	w.slots.calls.Run(open, &processors, func(slot *delivery.Slot) { calls.Run(work, slot) })
 	processors.Go(func() { batches.Sweep(work) })
 	processors.Go(func() { calls.Sweep(work) })
 	processors.Go(func() { calls.LookAhead(work) })

@@ -89,6 +89,7 @@ func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, declaration *st
 		h.Worker = declaration.Program
 		if h.Outside {
 			h.Window = delivery.NewWindow(cfg.Calls, plan.callsSet || h.Limits.Timeout > defaultTimeout, h.Limits.Timeout)
+			h.Window.IgnoresTimeouts = plan.callsSet
 		} else {
 			h.Judge.LockWaits.LockDebt = lockDebt
 			w.postgres.LongestCall = max(w.postgres.LongestCall, h.Limits.Timeout)
@@ -99,7 +100,7 @@ func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, declaration *st
 		}
 	}
 	w.list = &running.List{Connection: parent.listing, Calls: w.calls, Consumer: cfg.Consumer, Log: log}
-	w.slots = slots{make(chan struct{}, cfg.Concurrency), make(chan struct{}, cfg.Calls)}
+	w.slots = slots{delivery.NewSlots(cfg.Concurrency), delivery.NewSlots(cfg.Calls)}
 	w.broker = broker.New(broker.Config{
 		Dial: dial, APIPrefix: cfg.APIPrefix, Stream: cfg.Stream, Consumer: cfg.Consumer, DefaultConsumer: declaration.Program, FilterSubjects: cfg.FilterSubjects,
 		AckWait: cfg.AckWait, Capacity: capacity, MaxCapacity: maxCapacity, OwnStream: cfg.OwnStream, Metrics: m, Log: log,

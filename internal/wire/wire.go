@@ -32,6 +32,9 @@ const (
 	ContentTypeHeader = "Content-Type"
 )
 
+// ScheduledAtHeader is the time at which a job was due, if its ID does not contain that time. It is one of the application's headers.
+const ScheduledAtHeader = "Scheduled-At"
+
 // LargeType is for a payload that stays in Postgres. The body is for jetbox.payload: an ID, a space and the size.
 const LargeType = "application/vnd.jetbox.payload"
 

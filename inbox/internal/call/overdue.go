@@ -39,8 +39,8 @@ func (c *Call) await(work, ctx context.Context, d *delivery.Delivery, returned <
 	case <-ctx.Done():
 	}
 	h, timedOut := d.Handler, errors.Is(context.Cause(ctx), verdict.ErrTimeout)
-	if timedOut && h.Window.Running() > 1 { // a timeout of the only running call says nothing about concurrency
-		h.Window.Shrink(0)
+	if timedOut {
+		h.Window.TimedOut(c.Began)
 	}
 	if ctx.Err() == nil || closesWithin(context.Background(), returned, h.Limits.Grace+min(h.Limits.Timeout+h.Limits.Grace, 2*time.Second)) {
 		return nil
@@ -50,12 +50,12 @@ func (c *Call) await(work, ctx context.Context, d *delivery.Delivery, returned <
 	}
 	c.Report(uuid.Nil, -1, "the handler has timed out, but is ignoring its context")
 	c.of.Log.LogAttrs(ctx, slog.LevelWarn, "a handler is still running after its timeout, so its job is not retried until it returns: "+
-		"pass its context to everything that it calls", d.Attrs(nil)...)
+		"pass its context, signal or timeout to everything that it calls", d.Attrs(nil)...)
 	if leave := cmp.Or(d.Head, d).LeaveWindow; leave != nil { // the handler's other messages must not wait for this call
 		leave()
 	}
 	switch {
-	case h.Outside && closesWithin(work, returned, c.of.Hold), !h.Outside && closesWithin(work, returned, KeepTransaction):
+	case h.Outside && c.awaitHung(work, d, returned), !h.Outside && closesWithin(work, returned, KeepTransaction):
 		return nil
 	case h.Outside:
 		return errAbandoned
@@ -64,6 +64,17 @@ func (c *Call) await(work, ctx context.Context, d *delivery.Delivery, returned <
 		closesWithin(work, returned, c.of.Hold)
 		c.unlist()
 	}}
+}
+
+// awaitHung waits for an external call that has ignored its timeout, and reports whether it has returned within Calls.Hold.
+func (c *Call) awaitHung(ctx context.Context, d *delivery.Delivery, returned <-chan struct{}) bool {
+	ctx, cancel := context.WithTimeout(ctx, c.of.Hold)
+	defer cancel()
+	limits, slot := d.Handler.Limits, cmp.Or(d.Head, d).Slot
+	if limits.FreeSlotAfter > 0 && slot != nil && !closesWithin(ctx, returned, limits.Timeout+limits.FreeSlotAfter-time.Since(c.Began)) && ctx.Err() == nil {
+		slot.Free(ctx, returned, func(err error) { c.of.Log.LogAttrs(ctx, slog.LevelError, "the worker is not ready", d.Attrs(err)...) })
+	}
+	return closesWithin(ctx, returned, c.of.Hold)
 }
 
 // closesWithin reports whether c is closed before the timeout has passed or ctx is done.

@@ -52,6 +52,7 @@ func (c *Calls) RunOutside(ctx, open context.Context, d *delivery.Delivery) (unl
 		d.Finish(nil, d.Blame(h.Judge.Interpret(err, d.HasFailedBefore(), d.Env.Key)))
 	default:
 		d.Finish(results[0], nil)
+		h.Window.Succeeded(call.duration())
 	}
 	if busy, ok := errors.AsType[*verdict.BusyError](err); !ok {
 		h.Window.Grow(concurrent, call.duration())

@@ -56,6 +56,8 @@ type Delivery struct {
 	BehindSuspect bool
 	// LeaveWindow releases the slot that an external call holds in its handler's Window. It is set by the queue.
 	LeaveWindow func()
+	// Slot is the queue's slot in which an external call runs. It is set by the goroutine that holds the slot.
+	Slot *Slot
 }
 
 // Run is the result of running a message.

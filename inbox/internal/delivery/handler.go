@@ -63,6 +63,8 @@ type Limits struct {
 	AnswerWithin time.Duration
 	KeepLog      bool
 	Grace        time.Duration
+
+	RetryDelay, MaxRetryDelay, FreeSlotAfter time.Duration
 }
 
 // Ready returns a copy of h that is initialized for a worker. The handler's own Limits take precedence over the

@@ -72,6 +72,19 @@ func (d *Delivery) MayPredate(t time.Time) bool {
 	return !known || enqueued.Before(t) || enqueued.After(d.Arrived.Add(time.Minute))
 }
 
+// DueAt returns when the message was enqueued or, if it was scheduled, when it was due. The result is zero if that is unknown.
+func (d *Delivery) DueAt() time.Time {
+	for _, text := range d.Env.Headers[wire.ScheduledAtHeader] {
+		if at, err := time.Parse(time.RFC3339, text); err == nil {
+			return at
+		}
+	}
+	if at, known := uuidv7.Time(d.Env.ID); known && at.Before(d.Arrived.Add(time.Minute)) { // the steps of a moved job can have IDs in the future
+		return at
+	}
+	return time.Time{}
+}
+
 // HasTurn reports whether the message has waited in Postgres for its turn.
 func (d *Delivery) HasTurn() bool { return d.Env.Turn != "" }
 

@@ -16,6 +16,8 @@ const (
 // Window limits the concurrent external calls of one handler, like the congestion window of TCP. It is safe for concurrent use. A nil
 // Window is unlimited.
 type Window struct {
+	IgnoresTimeouts bool // the user has chosen the size; must be set before the first call
+
 	initial, most int
 	timeout       time.Duration
 
@@ -23,6 +25,7 @@ type Window struct {
 	size      int
 	running   int
 	reopensAt time.Time // zero unless the window has recently shrunk
+	quickAt   time.Time // when a call last succeeded within half of its timeout
 }
 
 // NewWindow returns a window for calls with the given timeout. The argument "most" is its maximum size, and also its initial size if open
@@ -78,6 +81,30 @@ func (w *Window) Grow(concurrent int, took time.Duration) {
 	defer w.mu.Unlock()
 	if w.size < w.most && took < w.timeout && took.Seconds()*float64(w.size+1) <= 0.75*w.timeout.Seconds()*float64(concurrent) {
 		w.size++
+	}
+}
+
+// Succeeded is called when a call has succeeded.
+func (w *Window) Succeeded(took time.Duration) {
+	if w == nil || took > w.timeout/2 {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.quickAt = time.Now()
+}
+
+// TimedOut is called when a call that began at the given time has timed out. It shrinks the window only if the service may be overloaded:
+// other calls are running, and none has succeeded quickly during this call.
+func (w *Window) TimedOut(began time.Time) {
+	if w == nil || w.IgnoresTimeouts {
+		return
+	}
+	w.mu.Lock()
+	overloaded := w.running > 1 && w.quickAt.Before(began)
+	w.mu.Unlock()
+	if overloaded {
+		w.Shrink(0)
 	}
 }
 

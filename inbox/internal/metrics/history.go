@@ -11,7 +11,6 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/history"
-	"github.com/jetboxhq/jetbox/internal/uuidv7"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -64,8 +63,7 @@ func count(c *history.Counts, d *delivery.Delivery) {
 		c.Failed++
 	}
 	c.Ran.Observe(d.Took)
-	// The ID of a scheduled job contains the time at which it was due.
-	if due, ok := uuidv7.Time(d.Env.ID); ok && !d.HasFailedBefore() && !d.WasSnoozed {
+	if due := d.DueAt(); !due.IsZero() && !d.HasFailedBefore() && !d.WasSnoozed {
 		c.Waited.Observe(d.Began.Sub(due))
 	}
 }

@@ -52,12 +52,14 @@ func NewCaller(p *Processor, batches *queue.Queue, n int) *Caller {
 	}
 }
 
-// Run runs one call at a time until the context Open is done. It returns once the results of all these calls have been recorded.
-func (c *Caller) Run(ctx context.Context) {
+// Run runs one call at a time until the context Open is done, or a hung call has given up the slot. It returns once the results of all these
+// calls have been recorded.
+func (c *Caller) Run(ctx context.Context, slot *delivery.Slot) {
 	var recording sync.WaitGroup
 	defer recording.Wait()
 	for batch := c.Queue.Take(c.Open.Done()); batch != nil; batch = c.Queue.Take(c.Open.Done()) {
 		d := batch[0]
+		d.Slot = slot
 		leaveWindow := d.LeaveWindow
 		switch {
 		case d.Handler.Skips.Prevail() && !d.PassedOn && !d.WithoutRule && c.Open.Err() == nil:
@@ -82,6 +84,9 @@ func (c *Caller) Run(ctx context.Context) {
 			c.callAndRecord(ctx, batch, &recording)
 		}
 		leaveWindow()
+		if slot.IsFreed() {
+			return
+		}
 	}
 }
 
