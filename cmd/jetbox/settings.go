@@ -53,6 +53,7 @@ type settings struct {
 	metrics  *prometheus.Registry
 	queried  *prometheus.Registry // the metrics that query Postgres, which only a scrape should do
 	httpAddr string
+	anyPort  bool // use a free port if httpAddr is taken
 	nats     natsconn.Config
 	fleet    *fleet.Member // in place of nats; nil: NATS runs by itself
 	relay    outbox.RelayConfig

@@ -35,7 +35,10 @@ func (s *settings) start(ctx context.Context) (err error) {
 	}
 	s.env.warnOfTypos(s.log)
 	s.limitMemory()
-	if s.port, err = daemon.Open(ctx, s.httpAddr, s.log); err != nil {
+	if s.port, err = daemon.Open(ctx, s.httpAddr, s.log); err != nil && s.anyPort {
+		s.port, err = daemon.Open(ctx, "127.0.0.1:0", s.log)
+	}
+	if err != nil {
 		return err
 	}
 	s.release = append(s.release, s.port.Close)

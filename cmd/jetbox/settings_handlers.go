@@ -77,6 +77,10 @@ func (s *settings) withholdBuiltins(ctx context.Context, db *pgxpool.Pool) {
 // worker's handler timeout.
 func (s *settings) limits(h config.Handler) inbox.Limits {
 	l := inbox.Limits{MaxAttempts: int(h.MaxAttempts), GiveUpAfter: time.Duration(h.GiveUpAfter), Timeout: time.Duration(h.Timeout), KeepLog: h.KeepLog}
+	l.RetryDelay, l.MaxRetryDelay = time.Duration(h.RetryDelay), time.Duration(h.MaxRetryDelay)
+	if h.InParent { // unlike a command, a thread or a promise cannot be killed
+		l.FreeSlotAfter = 20 * time.Second
+	}
 	if len(h.Exec) > 0 || h.InParent {
 		l.Grace = s.grace()
 	}
@@ -105,8 +109,8 @@ func (s *settings) makeHandler(h config.Handler) (inbox.Handler, error) {
 			return inbox.Handle(h.Subject, new(handlers.HTTP).Call), errors.Join(err, missing)
 		}
 		cfg := handlers.HTTPConfig{
-			URL: url, Header: header, SignWith: signWith, AllowPrivate: h.AllowPrivate, RetryDelay: s.worker.RetryDelay, Patient: h.GiveUpAfter > 0,
-			Final: h.FinalStatuses, Logger: s.log,
+			URL: url, Header: header, SignWith: signWith, AllowPrivate: h.AllowPrivate, RetryDelay: s.worker.RetryDelay,
+			Patient: h.GiveUpAfter > 0 || h.RetryDelay > 0 || h.MaxRetryDelay > 0, Final: h.FinalStatuses, Logger: s.log,
 		}
 		if s.fromFile(h) {
 			cfg.Again = func() (http.Header, []string, error) { return s.proof(h) }

@@ -5,12 +5,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
+	"log/slog"
 	"os"
 	"os/signal"
+	"slices"
 	"time"
+
+	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
 	"github.com/jetboxhq/jetbox/cmd/internal/handlers"
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 // runForParent runs jetbox up as the child of a program that handles the jobs. docs/stdio.md describes the protocol.
@@ -18,23 +25,31 @@ func (c upCommand) runForParent(ctx context.Context, w console) (err error) {
 	signal.Ignore(os.Interrupt) // Ctrl-C reaches the whole process group, and the parent decides what it means
 	parent := os.Getppid()
 	env := newEnvironment(w.environ)
-	if _, err := c.databaseFlags.config(env, "up"); err != nil { // a private Postgres would be of no use to the parent
+	db, err := c.databaseFlags.config(env, "up")
+	if err != nil { // a private Postgres would be of no use to the parent
 		return mistakes{err}
 	}
 	if c.Config != "" {
 		return mistakes{errors.New("--stdio reads the configuration from standard input: remove --config")}
 	}
-	pipe, text, err := handlers.OpenPipe(w.stdin, w.stdout)
+	pipe, hello, err := handlers.OpenPipe(w.stdin, w.stdout)
 	if err != nil {
 		return mistakes{err}
 	}
-	file, err := config.FromParent(text)
+	file, err := config.FromParent(hello.Config)
 	if err != nil {
 		return mistakes{err}
 	}
+	inherited := w.environ
+	var ignored []string
+	w.environ, ignored = c.withoutForeignVariables(w, file, hello.Variables)
+	env = newEnvironment(w.environ)
 
 	// These defaults let any number of replicas run on one machine or on several.
-	c.HTTPAddr = cmp.Or(env.or(c.HTTPAddr, "HTTP_ADDR"), "127.0.0.1:0")
+	anyPort := env.or(c.HTTPAddr, "HTTP_ADDR") == ""
+	if anyPort {
+		c.HTTPAddr = usualAddress(db.ConnConfig, env.or(c.Queues, "JETBOX_QUEUES"))
+	}
 	if !c.natsFlags.named(env) {
 		c.Advertise = cmp.Or(env.or(c.Advertise, "JETBOX_ADVERTISE"), advertiseAuto)
 	}
@@ -61,7 +76,45 @@ func (c upCommand) runForParent(ctx context.Context, w console) (err error) {
 	}()
 
 	s := c.readFlags(w)
-	s.pipe = pipe
+	s.pipe, s.anyPort, s.environ = pipe, anyPort, inherited // commands may need the variables that jetbox ignores
 	s.use(c.daemonFlags, file)
+	for _, problem := range ignored {
+		s.log.LogAttrs(ctx, slog.LevelWarn, "an inherited variable is not valid for jetbox, so its default is used", slog.String("problem", problem))
+	}
+	if env["NATS_URL"] != "" && !slices.Contains(hello.Variables, "NATS_URL") {
+		s.checkInheritedNATS(running)
+	}
+	if err := checkSameDatabase(running, db.ConnConfig, hello.Database); err != nil {
+		return wait.UnlessDone(running, err)
+	}
 	return c.runWith(running, w, s)
+}
+
+// usualAddress returns an HTTP address that is the same at each start of a worker. Its port is below the range that operating systems
+// assign to outgoing connections.
+func usualAddress(db *pgx.ConnConfig, queues string) string {
+	return fmt.Sprint("127.0.0.1:", 12000+crc32.ChecksumIEEE(fmt.Append(nil, db.Host, db.Port, db.Database, queues))%3000)
+}
+
+const identitySQL = `SELECT system_identifier || '/' || current_database() FROM pg_control_system()`
+
+// checkSameDatabase returns an error if the parent has named its database, and db is a different database.
+func checkSameDatabase(ctx context.Context, db *pgx.ConnConfig, parents string) error {
+	if parents == "" {
+		return nil
+	}
+	conn, err := database.Connect(ctx, db, postgresTimeout)
+	if err != nil {
+		return err
+	}
+	defer conn.Close(ctx)
+	var ours string
+	if err := conn.QueryRow(ctx, identitySQL, pgx.QueryExecModeSimpleProtocol).Scan(&ours); err != nil { // db may be a transaction pooler
+		return fmt.Errorf("identify the database: %w", err)
+	}
+	if ours != parents {
+		return mistakes{fmt.Errorf("the application and jetbox must use the same database, but the application uses %s and jetbox uses %s "+
+			"(cluster ID/name): set the option url to the application's database", parents, ours)}
+	}
+	return nil
 }

@@ -22,6 +22,9 @@ type Handler struct {
 	OnDead      string   `yaml:"on_dead"`
 	Answers     string   `yaml:"answers" words:"later in_transaction"`
 
+	RetryDelay    Duration `yaml:"retry_delay"`
+	MaxRetryDelay Duration `yaml:"max_retry_delay"`
+
 	SQL            string `yaml:"sql"`
 	Role           string `yaml:"role"`
 	OwnTransaction bool   `yaml:"own_transaction"`
@@ -52,6 +55,7 @@ func (h Handler) check(m *mistakes) {
 		err := wire.CheckSubject(subject)
 		wrong(subject != "" && err != nil, "%s: %q: %w", key, subject, err)
 	}
+	wrong(h.MaxRetryDelay > 0 && h.MaxRetryDelay < h.RetryDelay, "max_retry_delay is shorter than retry_delay: raise it, or remove it")
 	var kinds []string
 	for kind, given := range map[string]bool{"sql": h.SQL != "", "http": h.IsHTTP(), "exec": len(h.Exec) > 0, "--stdio": h.InParent} {
 		if given {

@@ -55,6 +55,7 @@ type pipeJob struct {
 	Attempt        int               `json:"attempt"`
 	Cursor         string            `json:"cursor,omitempty"`
 	IdempotencyKey string            `json:"idempotency_key"`
+	EnqueuedAt     time.Time         `json:"enqueued_at,omitzero"`
 }
 
 // pipeReply is any line from the parent after the first.
@@ -77,23 +78,28 @@ type exception struct {
 	Trace   string // the stack as the language prints it, including the type and the message
 }
 
-// OpenPipe reads the parent's first line, and returns the configuration in it.
-func OpenPipe(in io.Reader, out io.Writer) (*Pipe, json.RawMessage, error) {
+// Hello is the parent's first line.
+type Hello struct {
+	Protocol  int             `json:"protocol"`
+	Config    json.RawMessage `json:"config"`
+	Database  string          `json:"database"`  // identifies the database that the parent's handlers use; may be empty
+	Variables []string        `json:"variables"` // the environment variables that were set for jetbox, rather than inherited
+}
+
+// OpenPipe reads the parent's first line.
+func OpenPipe(in io.Reader, out io.Writer) (*Pipe, Hello, error) {
 	p := &Pipe{in: bufio.NewReader(in), out: json.NewEncoder(out), calls: map[int64]*pipeCall{}}
 	p.out.SetEscapeHTML(false)
-	var hello struct {
-		Protocol int             `json:"protocol"`
-		Config   json.RawMessage `json:"config"`
-	}
+	var hello Hello
 	line, err := p.in.ReadBytes('\n')
 	if err != nil || json.Unmarshal(line, &hello) != nil || hello.Config == nil {
-		return nil, nil, fmt.Errorf(`--stdio: the first line of standard input must be {"protocol": %d, "config": {...}}`, pipeProtocol)
+		return nil, hello, fmt.Errorf(`--stdio: the first line of standard input must be {"protocol": %d, "config": {...}}`, pipeProtocol)
 	}
 	if hello.Protocol != pipeProtocol {
-		return nil, nil, fmt.Errorf("--stdio: the program uses protocol %d, but this binary supports only protocol %d: "+
+		return nil, hello, fmt.Errorf("--stdio: the program uses protocol %d, but this binary supports only protocol %d: "+
 			"install the same version of the package and the binary", hello.Protocol, pipeProtocol)
 	}
-	return p, hello.Config, nil
+	return p, hello, nil
 }
 
 // Listen passes the parent's replies to their calls, and calls stop when the parent asks for a shutdown. It returns when the input has
@@ -140,11 +146,11 @@ func (p *Pipe) dispatch(r pipeReply) error {
 			return fmt.Errorf("a cursor must be text of at most %d bytes without control characters", progress.MaxCursor)
 		}
 		inbox.KeepCursor(c.ctx, r.Cursor)
-	case "done", "declined", "snooze", "failed":
+	case "done", "declined", "snooze", "deferred", "failed":
 		delete(p.calls, r.Call)
 		c.ended <- r
 	default:
-		return errors.New("the type must be started, progress, cursor, done, declined, snooze, failed or stop")
+		return errors.New("the type must be started, progress, cursor, done, declined, snooze, deferred, failed or stop")
 	}
 	return nil
 }
@@ -166,7 +172,7 @@ func (p *Pipe) Handler(subject string) func(context.Context, inbox.Message[[]byt
 		tracing.Inject(ctx, msg.Headers)
 		job := pipeJob{
 			Type: "job", Handler: subject, ID: msg.ID.String(), Subject: msg.Subject, Key: msg.Key, Headers: map[string]string{},
-			Attempt: msg.Attempt, Cursor: msg.Cursor, IdempotencyKey: msg.IdempotencyKey(),
+			Attempt: msg.Attempt, Cursor: msg.Cursor, IdempotencyKey: msg.IdempotencyKey(), EnqueuedAt: msg.EnqueuedAt.UTC(),
 		}
 		for name, values := range msg.Headers {
 			job.Headers[name] = strings.Join(values, ", ")
@@ -228,6 +234,8 @@ func (r pipeReply) outcome(ctx context.Context, msg inbox.Message[[]byte]) (json
 	text := strings.TrimSuffix(r.Error.Type+": "+redact(r.Error.Message, nil, msg), ": ")
 	err := &failure.Error{Type: r.Error.Type, Err: errors.New(text), Trace: r.Error.Trace}
 	switch {
+	case r.Type == "deferred":
+		return nil, inbox.Busy(min(delay, maxRetryAfter), err)
 	case r.Permanent:
 		return nil, inbox.Permanent(err)
 	case delay > 0:
