@@ -23,6 +23,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/running"
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
+	"github.com/jetboxhq/jetbox/internal/database/pool"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -62,7 +63,7 @@ func (w *queueWorker) run(ctx context.Context) error {
 		return nil
 	}
 	defer w.withdraw(ctx)
-	ctx, stop := context.WithCancel(ctx)
+	ctx, stop := context.WithCancel(pool.Background(ctx))              // jobs run under the context "work"
 	listing, unlist := context.WithCancel(context.WithoutCancel(work)) // a call stays listed until it has really stopped
 	var upkeep, begun sync.WaitGroup
 	defer upkeep.Wait()

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/database/pool"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -74,7 +75,7 @@ func (h Heartbeat) Run(ctx context.Context) error {
 		}
 	}()
 	for alive := true; alive; {
-		limited, cancel := context.WithTimeout(ctx, beatEvery)
+		limited, cancel := context.WithTimeout(pool.Background(ctx), beatEvery)
 		details := h.Details()
 		details.Trouble = h.trouble()
 		connected, err := h.exec(limited, beatSQL, h.Name, h.Kind, h.Host, h.Version, details)

@@ -12,23 +12,35 @@ import (
 )
 
 const (
-	// growDelay is how long a pool must have been short of connections before it grows. Periodic tasks that merely coincide
+	// growDelay is how long a pool must have been short of connections before it grows. Statements that merely coincide
 	// therefore share one connection.
 	growDelay = 50 * time.Millisecond
 	// growPeriod is how long the pool may grow after that, and how long it does not after Postgres has refused a connection.
 	growPeriod = 2 * time.Second
+	// backgroundDelay is how long a background task waits for a pool's only connection.
+	backgroundDelay = 500 * time.Millisecond
 )
+
+type backgroundKey struct{}
+
+// Background marks ctx as belonging to periodic tasks, which wait for each other rather than make an idle process open a second connection.
+func Background(ctx context.Context) context.Context {
+	return context.WithValue(ctx, backgroundKey{}, true)
+}
 
 // growth makes callers wait for one of a pool's open connections while the pool should not grow. By itself, pgxpool connects whenever no
 // connection is idle, and fails the caller if Postgres refuses. growth is a tracer, because no other hook runs before that decision.
 type growth struct {
-	line     chan struct{} // held by the first waiting caller, so that callers are served in order
-	admitted atomic.Int32  // the callers that are about to take a connection
-	from     atomic.Pointer[time.Time]
+	line     chan struct{}             // held by the first waiting caller, so that callers are served in order
+	admitted atomic.Int32              // the callers that are about to take a connection
+	from     atomic.Pointer[time.Time] // the start of the latest or next period in which the pool may grow
 }
 
 // TraceAcquireStart is called by pgxpool, which fails the caller afterwards if ctx is done.
 func (g *growth) TraceAcquireStart(ctx context.Context, db *pgxpool.Pool, _ pgxpool.TraceAcquireStartData) context.Context {
+	if ctx.Value(backgroundKey{}) != nil && g.awaitOnly(ctx, db) {
+		return ctx
+	}
 	select {
 	case g.line <- struct{}{}:
 		defer func() { <-g.line }()
@@ -40,6 +52,20 @@ func (g *growth) TraceAcquireStart(ctx context.Context, db *pgxpool.Pool, _ pgxp
 	return ctx
 }
 
+// awaitOnly waits until the pool's only connection is free, without delaying other callers. It reports whether the caller is admitted.
+func (g *growth) awaitOnly(ctx context.Context, db *pgxpool.Pool) bool {
+	ctx, cancel := context.WithTimeout(ctx, backgroundDelay)
+	defer cancel()
+	for waiting := true; waiting && db.Stat().TotalConns() == 1; waiting = wait.Sleep(ctx, 5*time.Millisecond) {
+		if g.admitted.Add(1) == 1 && db.Stat().IdleConns() > 0 {
+			return true
+		}
+		g.admitted.Add(-1)
+	}
+	return false
+}
+
+// admits reports whether a caller would get an idle connection, would wait in pgxpool's own queue, or may open a connection.
 func (g *growth) admits(db *pgxpool.Pool) bool {
 	ahead := g.admitted.Load()
 	s := db.Stat()
