@@ -33,6 +33,7 @@ type installation struct {
 	endpointAddress string
 	jetStream       jetstream.JetStream // the server outside jetbox, if the scenario needs one
 	variables       []string            // further environment variables, which say how jetbox uses that server
+	advertise       func() string       // returns the address of the next process; nil if the processes can reach each other
 	config          config              // the configuration of the next process
 
 	running   []*up // oldest first
@@ -50,6 +51,7 @@ func newInstallation(t *testing.T, binary, dir string, db *pgx.ConnConfig, distu
 	if disturbed {
 		in.name = "disturbed"
 	}
+	in.isolateIfRequested(t)
 	in.dir = filepath.Join(dir, in.name)
 	if err := os.Mkdir(in.dir, 0o700); err != nil {
 		t.Fatal(err)

@@ -60,7 +60,7 @@ func runProgram(dir, description string) error {
 	}
 	defer db.Close()
 	cfg := embedded.Config{
-		Dir: dir, NATSURL: os.Getenv("NATS_URL"),
+		Dir: dir, NATSURL: os.Getenv("NATS_URL"), Advertise: os.Getenv("JETBOX_ADVERTISE"),
 		Relay: outbox.RelayConfig{Lease: 2 * time.Second, ConfirmGrace: time.Second, FallbackPoll: 2 * time.Second},
 		Worker: inbox.WorkerConfig{
 			Concurrency: 4, AckWait: 5 * time.Second, RetryDelay: 100 * time.Millisecond,

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jetboxhq/jetbox/internal/process"
@@ -124,6 +125,9 @@ func (in *installation) launch(ctx context.Context, l launch) error {
 	case goProgram:
 		p.Executable = os.Args[0]
 		p.Args, err = in.programArguments(name, in.path(p.data))
+	}
+	if in.advertise != nil && !slices.ContainsFunc(in.variables, func(v string) bool { return strings.HasPrefix(v, "NATS_URL=") }) {
+		p.Env = append(p.Env, "JETBOX_ADVERTISE="+in.advertise())
 	}
 	if !l.withoutFile {
 		p.Env = append(p.Env, "JETBOX_CONFIG="+in.path(name+".yaml"))
