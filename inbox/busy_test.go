@@ -100,7 +100,7 @@ func TestBusy_HoldsUpNoOtherHandlerAndSaysWhyItWaits(t *testing.T) {
 	testenv.Eventually(t, "records of what waits", func() bool {
 		return query[int](e, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0 AND error LIKE '%answered 429' AND retry_at > failed_at`) == 20
 	})
-	if n := query[int](e, `SELECT count(*) FROM jetbox.failed_attempt WHERE error NOT LIKE 'deferred without a call%'`); n > int(calls.Load()) {
+	if n := query[int](e, `SELECT count(*) FROM jetbox.failed_attempt WHERE kind <> 'blocked'`); n > int(calls.Load()) {
 		t.Errorf("%d messages are recorded as refused after %d calls", n, calls.Load())
 	}
 	free.Store(true)

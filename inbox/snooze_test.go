@@ -59,3 +59,17 @@ func TestSnooze_HoldsBackNoOtherMessageAndIsNoFailure(t *testing.T) {
 	e.wantCount(0, "messages that a recovery would wake", `SELECT jetbox.wake('w', '.', 1000, NULL) + jetbox.wake('w', '.', 1000, '{""}')`)
 	seen.wantEachOnce(t)
 }
+
+func TestSnooze_EndsARunOfFailures(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, kind, error, failed_at)
+		VALUES ($1, 'w', 0, 'deferred', 'busy', now() - interval '2 days'), ($1, 'w', 1, 'failed', 'down', now() - interval '2 days')`, e.publish("n", `1`))
+	replies := []error{inbox.Snooze(0), inbox.Busy(time.Millisecond, errTest), errTest, nil}
+	var calls atomic.Int32
+	e.start(e.config(), inbox.Handle(e.subject("n"), func(context.Context, inbox.Message[int]) (none, error) {
+		return none{}, replies[calls.Add(1)-1]
+	}).Limit(inbox.Limits{GiveUpAfter: 24 * time.Hour}))
+	e.eventuallySettled()
+	e.wantCount(1, "finished jobs", `SELECT count(*) FROM jetbox.inbox`)
+}

@@ -530,6 +530,19 @@ func TestSubscription_RenamesAnEventThatIsTooOldForTheInboxUnlessItMayHaveRun(t 
 	}
 }
 
+func TestSubscription_LetsTheInboxRecordAnEventThatWasBroughtForward(t *testing.T) {
+	t.Parallel()
+	s := newServices(t)
+	s.foreignStream()
+	id := testenv.Value[string](t, s.billing, `SELECT jetbox.uuidv7_at(now() + interval '60 days')::text`)
+	s.publish("orders.changed", "1", nats.Header{"Jetbox-Message-Id": {id}})
+	s.startBilling()
+	s.awaitImported("1")
+	if !testenv.Value[bool](t, s.billing, `SELECT jetbox.claim('worker', $1, 'orders.changed')`, id) {
+		t.Error("the event cannot be claimed")
+	}
+}
+
 func TestSubscription_RereadsFromAPositionThatWasTakenBack(t *testing.T) {
 	t.Parallel()
 	s := newServices(t)

@@ -260,7 +260,7 @@ type deadRedriveCommand struct {
 	Force        bool `help:"Also redrive messages that arrived with an ID older than the inbox retention. They may already have run."`
 	Yes          bool `help:"Do not ask for confirmation, even if an on_dead message has already been sent."`
 
-	NewPayload *string `placeholder:"JSON" help:"Replace the payload of the one job whose ID is given: JSON, @FILE to read a file, or - to read stdin."`
+	NewPayload *string `placeholder:"JSON" help:"Replace the payload of the one job whose ID is given: JSON, @FILE to read a file, or - to read stdin. The job loses its cursor, but keeps its idempotency key."`
 }
 
 func (c deadRedriveCommand) Run(ctx context.Context, w console) (err error) {
@@ -272,6 +272,7 @@ func (c deadRedriveCommand) Run(ctx context.Context, w console) (err error) {
 		if payload, err = (sendCommand{Payload: *c.NewPayload}).payload(w.stdin); err != nil {
 			return mistakes{err}
 		}
+		_, _ = fmt.Fprintln(w.stderr, "the corrected job starts from the beginning, but keeps its idempotency key, so a service that has seen that key may ignore or reject the new payload")
 	}
 	d := deadChange{verb: "redrive", did: "redriven; to see any that fail again: " + c.command("dead list")}
 	if c.SkipFollowed {

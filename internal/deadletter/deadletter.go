@@ -43,6 +43,7 @@ type Attempt struct {
 	At      time.Time `json:"at"`
 	Error   string    `json:"error"`
 	Type    string    `json:"type,omitempty" doc:"The type of the error, if it has one, such as KeyError, SQLSTATE 23505 or HTTP 500"`
+	Kind    Kind      `json:"kind,omitempty" doc:"Set if this was not an ordinary failure: final, deferred, blocked, suspected, crashed or disconnected"`
 }
 
 // insertSQL replaces a letter that exists: the newer one has the later reason.

@@ -66,7 +66,7 @@ func Groups(ctx context.Context, db database.Querier, f Filter, among int) ([]Gr
 
 const retryGroupsSQL = `WITH failed AS MATERIALIZED (
 	SELECT s.id AS message_id, f.consumer, s.subject, coalesce(f.error_type, '') AS error_type, f.first, f.failed_at AS last,
-		regexp_replace(split_part(f.error, E'\n', 1), '^` + NotCalled + `', '') AS reason, ` + ResponseSQL + `f.error` + ResponseEnd + ` AS response
+		split_part(f.error, E'\n', 1) AS reason, ` + ResponseSQL + `f.error` + ResponseEnd + ` AS response
 	FROM jetbox.states(ARRAY (SELECT message_id FROM jetbox.failure GROUP BY message_id ORDER BY max(failed_at) DESC LIMIT 10000)) s
 	CROSS JOIN LATERAL (SELECT *, min(failed_at) OVER () AS first FROM jetbox.failure WHERE message_id = s.id ORDER BY failed_at DESC LIMIT 1) f
 	WHERE s.state = 'retrying')` + groupSQL

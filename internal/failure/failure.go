@@ -83,9 +83,13 @@ func goType(err error) string {
 	return ""
 }
 
-// Attr returns the attribute for a log line about err. It has only the first line, because the other lines may quote a trace.
+// Attr returns the attribute for a log line about err. It has only the first line, because the other lines may quote a trace, and
+// at most 2,000 bytes.
 func Attr(err error) slog.Attr {
-	if line, _, more := strings.Cut(err.Error(), "\n"); more {
+	const most = 2000
+	if line, _, more := strings.Cut(err.Error(), "\n"); len(line) > most {
+		return slog.String("error", strings.ToValidUTF8(line[:most], "")+"…")
+	} else if more {
 		return slog.String("error", line)
 	}
 	return slog.Any("error", err)

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/uuidv7"
 )
 
@@ -74,6 +75,7 @@ type InboxEvent struct {
 	At        time.Time       `json:"at"`
 	Attempt   int             `json:"attempt,omitempty"` // the number of the failed attempt, or 0 if the message was processed
 	Error     string          `json:"error,omitempty"`
+	Kind      deadletter.Kind `json:"-"` // the kind of Error
 	Result    json.RawMessage `json:"result,omitempty"`
 	Cancelled bool            `json:"cancelled,omitempty"` // the message was cancelled, so the consumer skips it
 }
@@ -83,9 +85,9 @@ const ResultSQL = `CASE WHEN octet_length(result::text) <= 20000 OR NOT jetbox.n
 
 const eventsSQL = `
 SELECT consumer, processed_at AS at, 0 AS attempt, '' AS error, ` + ResultSQL + `,
-	cancelled IS TRUE AS cancelled FROM jetbox.inbox WHERE message_id = $1 AND subject <> ''
+	cancelled IS TRUE AS cancelled, '' AS kind FROM jetbox.inbox WHERE message_id = $1 AND subject <> ''
 UNION ALL
-SELECT consumer, failed_at, attempt, error, NULL, false FROM jetbox.failure WHERE message_id = $1
+SELECT consumer, failed_at, attempt, error, NULL, false, kind FROM jetbox.failure WHERE message_id = $1
 ORDER BY at`
 
 // ReadInboxEvents returns a message's inbox entries and failed attempts, oldest first.

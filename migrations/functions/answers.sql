@@ -145,10 +145,12 @@ END $$;
 -- the outbox. In all unusual cases, it falls back to jetbox.answer.
 CREATE OR REPLACE FUNCTION jetbox.answer_job(message_id uuid, subject text, result json) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+	day CONSTANT date := jetbox.id_day(message_id);
 BEGIN
-	IF jetbox.id_day(message_id) = current_date AND octet_length(result::text) <= 900000 AND current_setting('synchronous_commit') NOT IN ('off', 'local')
-		AND pg_sequence_last_value('jetbox.answer_hint') > 0 THEN -- see start_using_answers
-		IF jetbox.store_first_answer(message_id, current_date, subject, result) THEN
+	IF day BETWEEN current_date - 1 AND current_date + 1 AND coalesce(octet_length(result::text), 0) <= 900000 -- these days always have a partition
+		AND current_setting('synchronous_commit') NOT IN ('off', 'local') AND pg_sequence_last_value('jetbox.answer_hint') > 0 THEN -- see start_using_answers
+		IF jetbox.store_first_answer(message_id, day, subject, result) THEN
 			RETURN false;
 		END IF;
 	END IF;
@@ -265,7 +267,7 @@ BEGIN
 		RETURN false;
 	END IF;
 	BEGIN
-		INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error) SELECT id, c.name, n, ''
+		INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, kind) SELECT id, c.name, n, '', 'failed'
 		FROM jetbox.consumer c, generate_series(0, (SELECT coalesce(max(f.attempt), 0) + 1 FROM jetbox.failed_attempt f WHERE f.message_id = id)) n
 		WHERE c.queue ON CONFLICT DO NOTHING;
 		RAISE SQLSTATE 'JB999';
@@ -299,14 +301,14 @@ BEGIN
 				AND NOT a.early AND a.attempt <> of_attempt) THEN
 			RETURN false;
 		END IF;
-		UPDATE jetbox.awaited a SET until = now(), error = why, retry_after = CASE WHEN final THEN '0' ELSE a.retry_after END
+		UPDATE jetbox.awaited a SET until = now(), error = why, is_final = final IS TRUE, retry_after = CASE WHEN final THEN '0' ELSE a.retry_after END
 		WHERE a.message_id = answer_failed.message_id AND (jetbox.shares_history(coalesce(answer_failed.consumer, a.consumer), a.consumer) OR jetbox.is_queue(a.subject))
 			AND NOT a.early AND a.error IS NULL;
 		IF FOUND THEN
 			PERFORM jetbox.announce();
 			RETURN true;
 		END IF;
-		IF jetbox.answer_early(message_id, consumer, NULL, why) THEN
+		IF jetbox.answer_early(message_id, consumer, NULL, why, final IS TRUE) THEN
 			-- The relay may have ended this attempt since the check above.
 			DELETE FROM jetbox.awaited a USING jetbox.failed_attempt f
 			WHERE a.message_id = answer_failed.message_id AND a.early AND a.error = why AND NOT final AND f.message_id = a.message_id
@@ -319,7 +321,8 @@ END $$;
 -- answer_early stores an answer until the handler has finished. It returns false if the handler has finished in the
 -- meantime. It raises an error if the message already has an answer that cannot be replaced, or has ended for every consumer that could be
 -- waiting for one.
-CREATE OR REPLACE FUNCTION jetbox.answer_early(id uuid, consumer_name text, result json, error text) RETURNS boolean
+DROP FUNCTION IF EXISTS jetbox.answer_early(uuid, text, json, text);
+CREATE OR REPLACE FUNCTION jetbox.answer_early(id uuid, consumer_name text, result json, error text, final boolean DEFAULT false) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
 	was record;
@@ -346,19 +349,19 @@ BEGIN
 		RAISE EXCEPTION 'no message has the ID %', id USING ERRCODE = 'no_data_found';
 	END IF;
 	open := jetbox.open_for(id, names);
-	IF error NOT LIKE 'the answer is final: %' AND EXISTS (
+	IF error IS NOT NULL AND NOT final AND EXISTS (
 		SELECT FROM jetbox.failed_attempt f, unnest(open) name WHERE f.message_id = id AND jetbox.shares_history(name, f.consumer) AND f.retry_at > now()) THEN
 		RETURN true; -- that attempt has already failed, and the next one has not started
 	END IF;
 	PERFORM jetbox.adopt_answers(name, ARRAY[id]) FROM unnest(open) name;
 	-- A result replaces an early failure that is not final, because that failure would only cause another attempt.
 	DELETE FROM jetbox.awaited a
-	WHERE answer_early.error IS NULL AND a.message_id = id AND a.consumer = ANY (open) AND a.early AND a.error NOT LIKE 'the answer is final: %';
+	WHERE answer_early.error IS NULL AND a.message_id = id AND a.consumer = ANY (open) AND a.early AND a.error IS NOT NULL AND NOT a.is_final;
 	IF current_setting('transaction_isolation') <> 'read committed' THEN
 		PERFORM jetbox.check_snapshot(id, CASE open WHEN '{""}' THEN open || jetbox.consumer_names() ELSE open END);
 	END IF;
-	INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until, early, result, error, ambiguous)
-	SELECT id, name, '', 0, now() + interval '7 days', true, answer_early.result, answer_early.error, cardinality(names) > 1 AND NOT jetbox.is_queue(was.subject)
+	INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until, early, result, error, is_final, ambiguous)
+	SELECT id, name, '', 0, now() + interval '7 days', true, answer_early.result, answer_early.error, final, cardinality(names) > 1 AND NOT jetbox.is_queue(was.subject)
 	FROM unnest(open) name ORDER BY name
 	ON CONFLICT DO NOTHING;
 	GET DIAGNOSTICS n = ROW_COUNT;
@@ -371,7 +374,7 @@ BEGIN
 	IF n = 0 AND EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = id AND a.consumer = ANY (open) AND (a.early OR a.error IS NOT NULL)) THEN
 		RAISE EXCEPTION 'message % has already been answered', id USING ERRCODE = 'JB002', HINT = 'This answer had no effect.';
 	END IF;
-	IF error IS NULL OR error LIKE 'the answer is final: %' THEN
+	IF error IS NULL OR final THEN
 		-- The message need not wait for its next attempt or its debounce, and a result also bypasses a pause. Making the message due is
 		-- left to end_waits, because updating its row in jetbox.waiting here would block the relay until this transaction ends.
 		UPDATE jetbox.awaited a SET until = now() WHERE a.message_id = answer_early.id AND a.early
@@ -390,11 +393,11 @@ $$;
 
 -- known_answers is the part of jetbox.known that covers messages that expect an answer. The state is awaited if the
 -- message is waiting for its answer, and answered if the answer arrived before the handler finished. In that case,
--- error is the reported failure, or empty if the work succeeded.
+-- error is the reported failure, or empty if the work succeeded. A final failure has a second row, with the state final.
 CREATE OR REPLACE FUNCTION jetbox.known_answers(consumer_name text, ids uuid[]) RETURNS TABLE (id uuid, state text, attempt int, error text)
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
-	RETURN QUERY SELECT a.message_id, CASE WHEN a.early THEN 'answered' ELSE 'awaited' END, 0, coalesce(a.error, '')
+	RETURN QUERY SELECT a.message_id, unnest(CASE WHEN NOT a.early THEN '{awaited}'::text[] WHEN a.is_final THEN '{answered,final}' ELSE '{answered}' END), 0, coalesce(a.error, '')
 	FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (SELECT * FROM jetbox.awaited a WHERE a.message_id = k.id OFFSET 0) a
 	WHERE a.consumer = '' OR jetbox.shares_history(consumer_name, a.consumer) OR NOT a.early AND jetbox.is_queue(a.subject);
 END $$;
@@ -408,8 +411,8 @@ BEGIN
 	PERFORM jetbox.lock_answers(ids);
 	PERFORM jetbox.adopt_answers(consumer_name, ids);
 	RETURN QUERY WITH no AS (
-		DELETE FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.consumer = consumer_name AND a.early AND a.error IS NOT NULL RETURNING a.message_id, a.error)
-	SELECT no.message_id, no.error FROM no WHERE no.error LIKE 'the answer is final: %'
+		DELETE FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.consumer = consumer_name AND a.early AND a.error IS NOT NULL RETURNING a.*)
+	SELECT no.message_id, no.error FROM no WHERE no.is_final
 	UNION ALL
 	SELECT a.message_id, '' FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.consumer = consumer_name AND a.early AND a.error IS NULL;
 END $$;
@@ -442,7 +445,7 @@ DECLARE
 	n int := 0;
 BEGIN
 	FOR this IN SELECT * FROM jetbox.awaited a WHERE a.until <= now() ORDER BY a.until LIMIT 1000 FOR UPDATE SKIP LOCKED LOOP
-		IF this.early AND (this.error IS NULL OR this.error LIKE 'the answer is final: %') AND NOT EXISTS (SELECT FROM jetbox.ends(ARRAY[this.message_id]))
+		IF this.early AND (this.error IS NULL OR this.is_final) AND NOT EXISTS (SELECT FROM jetbox.ends(ARRAY[this.message_id]))
 			AND EXISTS (SELECT FROM jetbox.states(ARRAY[this.message_id])) THEN -- no worker has recorded the answer yet
 			UPDATE jetbox.awaited a SET until = now() + interval '7 days' WHERE a.message_id = this.message_id AND a.consumer = this.consumer;
 			PERFORM jetbox.send_again(w.message_id) FROM jetbox.waiting w WHERE w.message_id = this.message_id AND w.due_at > now() AND w.due_at < 'infinity';
@@ -450,10 +453,10 @@ BEGIN
 		END IF;
 		DELETE FROM jetbox.awaited a WHERE a.message_id = this.message_id AND a.consumer = this.consumer;
 		CONTINUE WHEN this.early;
-		INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at)
+		INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at, kind)
 		VALUES (this.message_id, this.consumer, this.attempt, coalesce(this.error, format('no answer arrived within %s', this.until - this.since)),
-			now() + this.retry_after)
-		ON CONFLICT ON CONSTRAINT failed_attempt_pkey DO UPDATE SET error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.retry_at;
+			now() + this.retry_after, CASE WHEN this.is_final THEN 'final' ELSE 'failed' END)
+		ON CONFLICT ON CONSTRAINT failed_attempt_pkey DO UPDATE SET kind = excluded.kind, error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.retry_at;
 		INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, key, headers, payload, payload_bytes, content_type, due_at, turn_at)
 		SELECT nextval('jetbox.outbox_id_seq'), this.message_id, '', '', this.subject, this.key, this.headers, this.payload, this.payload_bytes, this.content_type, now(), now()
 		WHERE NOT EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = this.message_id);
@@ -465,7 +468,7 @@ END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.adopt_answers(text, uuid[], text[]), jetbox.await_answers(text, uuid[], text[], text[], text[], text[], bytea[], text[], int[], interval[], interval[], text[], text[], text[]),
 	jetbox.end_wait(uuid, text, json), jetbox.answer(uuid, json, text), jetbox.answer_failed(uuid, text, boolean, text),
-	jetbox.answer_early(uuid, text, json, text), jetbox.open_for(uuid, text[]), jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]), jetbox.end_waits() FROM PUBLIC;
+	jetbox.answer_early(uuid, text, json, text, boolean), jetbox.open_for(uuid, text[]), jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]), jetbox.end_waits() FROM PUBLIC;
 REVOKE EXECUTE ON FUNCTION jetbox.is_answered(uuid), jetbox.answerable_id(uuid), jetbox.answered_subject(uuid), jetbox.answer_first_attempt(uuid, date, json), jetbox.check_snapshot(uuid, text[]),
 	jetbox.answer_job(uuid, text, json), jetbox.store_first_answer(uuid, date, text, json), jetbox.failed_since_snapshot(uuid), jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) TO jetbox_worker;

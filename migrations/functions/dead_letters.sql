@@ -9,7 +9,9 @@ DECLARE
 BEGIN
 	IF action = 'redrive' THEN
 		RETURN NULL;
-	ELSIF action IS NULL THEN
+	END IF;
+	DELETE FROM jetbox.correction c WHERE c.message_id = OLD.message_id;
+	IF action IS NULL THEN
 		IF EXISTS (SELECT FROM jetbox.scheduled s WHERE s.message_id = OLD.message_id)
 			OR EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = OLD.message_id AND d.consumer = OLD.consumer)
 			OR EXISTS (SELECT FROM jetbox.outbox o WHERE o.xid = pg_current_xact_id() AND uuid_cmp(o.message_id, OLD.message_id) = 0) THEN -- = would use the BRIN index
@@ -34,12 +36,20 @@ BEGIN
 	RETURN NULL;
 END $$;
 
--- adopt_payload is called after this transaction has redriven a job with a corrected payload. A job that has been blocking its ordered
--- key runs from its row in jetbox.waiting, so that row needs the new payload too.
+-- adopt_payload is called after this transaction has redriven a job with a corrected payload. It records the correction, and removes the
+-- cursor, which belongs to the old payload. A job that has been blocking its ordered key runs from its row in jetbox.waiting, so that row
+-- needs the new payload too.
 CREATE OR REPLACE FUNCTION jetbox.adopt_payload(wanted uuid) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
-	UPDATE jetbox.waiting w SET payload = o.payload, payload_bytes = o.payload_bytes, content_type = o.content_type FROM jetbox.outbox o
-	WHERE w.message_id = wanted AND o.xid = pg_current_xact_id() AND o.resend AND uuid_cmp(o.message_id, wanted) = 0 -- = would use the BRIN index
+	WITH redriven AS MATERIALIZED (
+		SELECT * FROM jetbox.outbox o WHERE o.xid = pg_current_xact_id() AND o.resend AND uuid_cmp(o.message_id, wanted) = 0 ORDER BY o.id DESC LIMIT 1 -- = would use the BRIN index
+	), recorded AS (
+		INSERT INTO jetbox.correction SELECT wanted, coalesce(r.payload::text, encode(r.payload_bytes, 'escape')), coalesce(r.content_type, '') FROM redriven r
+		ON CONFLICT (message_id) DO UPDATE SET body = excluded.body, content_type = excluded.content_type, corrected_at = excluded.corrected_at
+	), restarted AS (
+		DELETE FROM jetbox.kept_cursor c USING redriven WHERE c.message_id = wanted
+	)
+	UPDATE jetbox.waiting w SET payload = r.payload, payload_bytes = r.payload_bytes, content_type = r.content_type FROM redriven r WHERE w.message_id = wanted
 $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.discard_deleted(), jetbox.discard_all(), jetbox.adopt_payload(uuid) FROM PUBLIC;

@@ -27,7 +27,7 @@ RETURNS TABLE (ended uuid[], attempts boolean, answers boolean, cursors boolean,
 			UNION ALL SELECT d.message_id FROM jetbox.dead_letter d WHERE d.message_id = ANY (ids)) AS ended,
 		EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids)) AS attempts,
 		EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = ANY (ids)) AS answers,
-		EXISTS (SELECT FROM jetbox.kept_cursor) AS cursors,
+		EXISTS (SELECT FROM jetbox.kept_cursor c WHERE c.message_id = ANY (ids)) OR EXISTS (SELECT FROM jetbox.correction c WHERE c.message_id = ANY (ids)) AS cursors,
 		EXISTS (SELECT FROM jetbox.consumer c WHERE c.name <> consumer_name) AS other_consumers
 $$;
 
@@ -36,14 +36,18 @@ $$;
 --
 --   done      consumer_name, or another consumer of the same work queue, has finished the message
 --   dead      the message is a dead letter
---   tried     an attempt has failed or was deferred. attempt and error describe the latest one. failing_for is the time since the first
---             failure or deferral, and failure_span the time from then to the latest failure.
+--   last KIND an attempt has failed or was deferred. KIND, attempt and error describe the latest one. failing_for is the time since the first
+--             failure or deferral after the latest snooze, and failure_span the time from then to the latest failure.
+--   tried     the same without the kind, for workers of schema 201
+--   crashes   attempt is the number of crashes that have counted as attempts
 --   scheduled a retry was scheduled after the attempt with the given number
 --   retried   an immediate retry has been requested since then. failing_for is the age of that request.
 --   deferred  the message has been deferred since its last failed attempt. error is the reason, and failing_for is the age of the deferral.
---   snoozed   the handler has snoozed the message. That is recorded as attempt -1, and is not a failure.
+--   snoozed   the handler has snoozed the message
 --   awaited   the message is waiting for an answer from outside
 --   answered  its answer arrived before the handler finished. error is empty if the work succeeded.
+--   final     that answer is a failure that must not be retried
+--   corrected an operator has corrected the payload. The column cursor has the new body, and error its content type.
 --   cursor    an earlier attempt has saved a cursor, which is in the column cursor
 --   shared    another consumer of the work queue may be running the message
 --
@@ -72,24 +76,27 @@ BEGIN
 			THEN NOT jetbox.inbox_covers(jetbox.inbox_day(k.id)) END;
 	END IF;
 	IF exist.attempts THEN
-		RETURN QUERY SELECT k.id, 'tried', last.attempt, last.error, '', clock_timestamp() - first.at, CASE last.attempt WHEN 0 THEN '0' ELSE last.failed_at - first.at END
+		RETURN QUERY SELECT k.id, unnest(ARRAY['last ' || last.kind, 'tried']), last.attempt, last.error, '', coalesce(clock_timestamp() - first.at, '0'),
+			CASE WHEN last.kind IN ('deferred', 'blocked') THEN '0' ELSE greatest(last.failed_at - first.at, '0') END
 		FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
-			SELECT f.attempt, f.error, f.failed_at FROM jetbox.failed_attempt f
-			WHERE f.message_id = k.id AND f.consumer = ANY (names) AND f.attempt >= 0 ORDER BY f.attempt DESC, f.failed_at DESC LIMIT 1) AS last
-		CROSS JOIN LATERAL ( -- attempt 0 records a deferral, which may have come before or after the first failure
-			SELECT min(coalesce(f.deferred_since, f.failed_at)) AS at FROM jetbox.failed_attempt f
-			WHERE f.message_id = k.id AND f.consumer = ANY (names) AND f.attempt >= 0) AS first;
+			SELECT f.attempt, f.kind, f.error, f.failed_at FROM jetbox.failed_attempt f
+			WHERE f.message_id = k.id AND f.consumer = ANY (names) AND f.kind <> 'snoozed' ORDER BY f.attempt DESC, f.failed_at DESC LIMIT 1) AS last
+		CROSS JOIN LATERAL ( -- a deferral may have come before or after the first failure
+			SELECT min(coalesce(f.deferred_since, f.failed_at)) AS at FROM jetbox.failed_attempt f WHERE f.message_id = k.id AND f.consumer = ANY (names)
+				AND f.failed_at > ALL (SELECT s.failed_at FROM jetbox.failed_attempt s WHERE s.message_id = k.id AND s.consumer = ANY (names) AND s.kind = 'snoozed')) AS first;
+		RETURN QUERY SELECT f.message_id, 'crashes', count(*)::int, '', '', interval '0', interval '0' FROM jetbox.failed_attempt f
+		WHERE f.message_id = ANY (ids) AND f.consumer = ANY (names) AND f.kind = 'crashed' GROUP BY f.message_id;
 		RETURN QUERY SELECT f.message_id, 'snoozed', 0, '', '', interval '0', interval '0' FROM jetbox.failed_attempt f
-		WHERE f.message_id = ANY (ids) AND f.consumer = ANY (names) AND f.attempt < 0;
+		WHERE f.message_id = ANY (ids) AND f.consumer = ANY (names) AND f.kind = 'snoozed';
 		RETURN QUERY SELECT f.message_id, 'scheduled', max(f.attempt), '', '', interval '0', interval '0' FROM jetbox.failed_attempt f
 		WHERE f.message_id = ANY (ids) AND f.consumer = ANY (names) AND f.retry_at >= f.failed_at GROUP BY f.message_id;
 		RETURN QUERY SELECT f.message_id, 'retried', 0, '', '', clock_timestamp() - max(f.retried_at), interval '0' FROM jetbox.failed_attempt f
 		WHERE f.message_id = ANY (ids) AND f.consumer = ANY (names) GROUP BY f.message_id HAVING max(f.retried_at) > max(f.failed_at);
 		RETURN QUERY SELECT k.id, 'deferred', 0, last.error, '', clock_timestamp() - last.failed_at, interval '0'
 		FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
-			SELECT f.attempt, f.error, f.failed_at FROM jetbox.failed_attempt f
+			SELECT f.kind, f.error, f.failed_at FROM jetbox.failed_attempt f
 			WHERE f.message_id = k.id AND f.consumer = ANY (names) ORDER BY f.failed_at DESC LIMIT 1) AS last
-		WHERE last.attempt = 0;
+		WHERE last.kind IN ('deferred', 'blocked');
 	END IF;
 	IF exist.answers THEN
 		RETURN QUERY SELECT a.*, '', interval '0', interval '0' FROM jetbox.known_answers(consumer_name, ids) a;
@@ -98,6 +105,7 @@ BEGIN
 		RETURN QUERY SELECT c.message_id, 'cursor', 0, '', c.cursor, interval '0', interval '0'
 		FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
 			SELECT * FROM jetbox.kept_cursor c WHERE c.message_id = k.id AND c.consumer = ANY (names) ORDER BY c.kept_at DESC LIMIT 1) c;
+		RETURN QUERY SELECT c.message_id, 'corrected', 0, c.content_type, c.body, interval '0', interval '0' FROM jetbox.correction c WHERE c.message_id = ANY (ids);
 	END IF;
 	IF cardinality(names) > 1 THEN
 		RETURN QUERY SELECT s.id, 'shared', 0, '', '', interval '0', interval '0' FROM jetbox.shared(consumer_name, ids) AS s (id);
@@ -218,12 +226,12 @@ DECLARE
 	last int;
 BEGIN
 	IF jetbox.inbox_covers(born) THEN
-		SELECT coalesce(max(f.attempt), 0) + 1 INTO last
+		SELECT greatest(max(f.attempt), 0) + 1 INTO last
 		FROM jetbox.failed_attempt f WHERE f.message_id = id AND jetbox.shares_history(fail.consumer, f.consumer);
 		retry_ms := 1000 * least(2000000, coalesce(extract(epoch FROM retry_after), least(300, 2 ^ least(last - 1, 9)) * (1 + random()) / 2)); -- 23 days
-		INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at)
-		VALUES (id, fail.consumer, last, why, clock_timestamp() + retry_ms * interval '1 millisecond')
-		ON CONFLICT ON CONSTRAINT failed_attempt_pkey DO UPDATE SET error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.retry_at;
+		INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, kind, error, retry_at)
+		VALUES (id, fail.consumer, last, 'failed', why, clock_timestamp() + retry_ms * interval '1 millisecond')
+		ON CONFLICT ON CONSTRAINT failed_attempt_pkey DO UPDATE SET kind = excluded.kind, error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.retry_at;
 		IF last < max_attempts THEN
 			PERFORM jetbox.give_back(ARRAY[id], ARRAY[retry_ms * interval '1 millisecond']);
 			RETURN;
@@ -273,7 +281,7 @@ BEGIN
 		(SELECT jsonb_object_agg(h.key, h.value) FROM jsonb_each(flat) h WHERE h.key !~* '^(nats-|jetbox-)' AND h.key <> 'Content-Type'),
 		parsed, CASE WHEN parsed IS NULL THEN body END, flat ->> 'Content-Type', reason,
 		coalesce(jsonb_agg(jsonb_build_object('attempt', a.attempt, 'at', a.failed_at, 'error', a.error) ORDER BY a.attempt), '[]'), count(*)
-	FROM attempts a WHERE a.attempt >= 0
+	FROM attempts a WHERE a.kind <> 'snoozed'
 	ON CONFLICT ON CONSTRAINT dead_letter_pkey DO NOTHING;
 END $$;
 

@@ -7,10 +7,11 @@
 --   later      its next attempt is more than long_delay away; failing_for is the remaining time
 --   postponed  its next attempt is not due, and the message is waiting in Postgres
 --
--- A row of the kind forgotten means that the inbox cannot tell whether the message has been processed. The argument "days" is ignored.
+-- A row of the kind forgotten means that the inbox cannot tell whether the message has been processed. The arguments "days" and "unfinished"
+-- are ignored.
 --
--- An attempt whose failure is recorded has ended, even if it is still listed as running. An attempt that was only recorded in advance,
--- whose error begins with the argument "unfinished", has not ended. A worker records a call's outcome before it stops listing the call,
+-- An attempt whose failure is recorded has ended, even if it is still listed as running. An attempt that was only recorded in advance
+-- has not ended. A worker records a call's outcome before it stops listing the call,
 -- so the running calls are read first. In the opposite order, both could be missed.
 --
 -- Most messages are new, so the function first checks, in a single statement, which of its queries might return rows.
@@ -58,7 +59,7 @@ BEGIN
 	RETURN QUERY SELECT r.message_id, 'running', interval '0' FROM jetbox.running r
 	WHERE r.message_id = ANY (ids) AND jetbox.shares_history(consumer_name, r.consumer) AND r.worker <> '' AND r.expires_at > clock_timestamp()
 		AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f
-			WHERE f.message_id = r.message_id AND f.consumer = r.consumer AND f.attempt >= r.attempt AND NOT starts_with(f.error, unfinished) OFFSET 0)
+			WHERE f.message_id = r.message_id AND f.consumer = r.consumer AND f.attempt >= r.attempt AND f.kind NOT IN ('suspected', 'crashed') OFFSET 0)
 	UNION ALL
 	SELECT f.message_id, CASE
 		WHEN jetbox.is_postponed(f.message_id) OR EXISTS (SELECT FROM jetbox.postponed p WHERE (p.message_id, p.consumer) = (f.message_id, consumer_name) OFFSET 0) THEN 'postponed'

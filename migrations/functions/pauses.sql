@@ -7,13 +7,30 @@
 -- Parking a message writes about six times as much WAL as leaving it in the stream, so a worker stops fetching while all of its
 -- subjects are paused.
 
+-- common_subjects returns the pattern for the subjects that match both a and b, which must overlap.
+CREATE OR REPLACE FUNCTION jetbox.common_subjects(a text, b text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+	SELECT string_agg(CASE WHEN p IS NULL OR p = '>' OR p = '*' AND q <> '>' THEN coalesce(q, p) ELSE p END, '.' ORDER BY n)
+	FROM unnest(string_to_array(a, '.'), string_to_array(b, '.')) WITH ORDINALITY AS token (p, q, n)
+$$;
+
+-- within_stream narrows the patterns that also match subjects of other streams to the subjects of the given stream.
+CREATE OR REPLACE FUNCTION jetbox.within_stream(stream text, patterns text[]) RETURNS text[] LANGUAGE plpgsql STABLE STRICT AS $$
+DECLARE
+	own CONSTANT text[] := (SELECT s.accepts FROM jetbox.relay_stream s WHERE s.name = stream);
+	others CONSTANT text[] := ARRAY (SELECT unnest(s.accepts) FROM jetbox.relay_stream s WHERE s.name <> stream AND own IS NOT NULL);
+BEGIN
+	RETURN ARRAY (SELECT p FROM unnest(patterns) p WHERE NOT jetbox.share_subjects(ARRAY[p], others)
+		UNION SELECT jetbox.common_subjects(p, o) FROM unnest(patterns) p, unnest(own) o
+		WHERE jetbox.share_subjects(ARRAY[p], others) AND jetbox.share_subjects(ARRAY[p], ARRAY[o]));
+END $$;
+
 -- queue_subjects returns the subjects for which a consumer's workers have handlers. If they have left no declaration, it returns the
 -- subjects that they have handled and that no other worker has taken over. It is NULL for a consumer that is not a worker's.
 CREATE OR REPLACE FUNCTION jetbox.queue_subjects(stream text, consumer text) RETURNS text[] LANGUAGE sql STABLE AS $$
-	SELECT coalesce(
+	SELECT jetbox.within_stream($1, coalesce(
 		(SELECT array_remove(array_agg(DISTINCT h), NULL) FROM jetbox.worker_handlers d LEFT JOIN unnest(d.handled) h ON true WHERE (d.stream, d.consumer) = ($1, $2)),
 		(SELECT array_agg(h) FROM jetbox.consumer c, unnest(c.has_handled) h
-		WHERE (c.stream, c.name) = ($1, $2) AND h <> '>' AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.matches(h, d.known))))
+		WHERE (c.stream, c.name) = ($1, $2) AND h <> '>' AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.matches(h, d.known)))))
 $$;
 
 -- store_queue_pause replaces the row of a queue's pause. If until has passed, it only deletes the row.

@@ -69,16 +69,16 @@ LANGUAGE sql STABLE AS $$
 	FROM jetbox.failed_attempt f CROSS JOIN LATERAL (
 		SELECT w.key FROM jetbox.waiting w WHERE w.message_id = f.message_id AND w.subject ~ $3
 		UNION ALL SELECT p.key FROM jetbox.postponed p WHERE p.message_id = f.message_id AND p.consumer = $1 AND p.subject ~ $3 LIMIT 1) m
-	WHERE f.consumer = ANY ($2) AND f.attempt = 0 AND f.retry_at > now()
+	WHERE f.consumer = ANY ($2) AND f.kind IN ('deferred', 'blocked') AND f.retry_at > now()
 $$;
 
 -- end_deferrals makes deferred messages due. If requested is true, they count as requested retries, which pass an open circuit breaker.
 CREATE OR REPLACE FUNCTION jetbox.end_deferrals(consumer text, consumers text[], ids uuid[], requested boolean) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
-	ids := ARRAY (SELECT f.message_id FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids) AND f.consumer = ANY (consumers) AND f.attempt = 0
+	ids := ARRAY (SELECT f.message_id FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids) AND f.consumer = ANY (consumers) AND f.kind IN ('deferred', 'blocked')
 		FOR UPDATE SKIP LOCKED); -- another worker is waking the locked rows
 	UPDATE jetbox.failed_attempt f SET retry_at = now(), retried_at = CASE WHEN requested THEN clock_timestamp() END
-	WHERE f.message_id = ANY (ids) AND f.consumer = ANY (consumers) AND f.attempt = 0;
+	WHERE f.message_id = ANY (ids) AND f.consumer = ANY (consumers) AND f.kind IN ('deferred', 'blocked');
 	UPDATE jetbox.postponed p SET due_at = now() WHERE p.message_id = ANY (ids) AND p.consumer = $1;
 	WITH woken AS (
 		UPDATE jetbox.waiting w SET due_at = now() WHERE w.message_id = ANY (ids) AND w.turn_at IS NULL AND w.due_at > now() AND w.due_at < 'infinity'

@@ -83,3 +83,4 @@ REVOKE EXECUTE ON FUNCTION jetbox.is_queue(text), jetbox.same_queue(text), jetbo
 	jetbox.record_for_others(text, uuid[], date[], text[]), jetbox.take_over(text, text, bigint), jetbox.unseen(text, text), jetbox.former_consumers() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.is_queue(text), jetbox.same_queue(text), jetbox.shares_history(text, text), jetbox.shared(text, uuid[]),
 	jetbox.record_for_others(text, uuid[], date[], text[]), jetbox.take_over(text, text, bigint), jetbox.unseen(text, text), jetbox.former_consumers() TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.is_queue(text) TO jetbox_relay;

@@ -182,7 +182,7 @@ BEGIN
 	WITH retried AS (
 		UPDATE jetbox.failed_attempt f SET retry_at = now(), retried_at = clock_timestamp() WHERE f.message_id = wanted AND f.retry_at > now() RETURNING f.*)
 	INSERT INTO jetbox.retry_request (key, pattern) SELECT coalesce(r.busy_key, ''), r.job_subject FROM retried r
-	WHERE r.attempt = 0 AND r.job_subject IS NOT NULL -- an answered or cancelled message is made due only so that a worker skips it
+	WHERE r.kind IN ('deferred', 'blocked') AND r.job_subject IS NOT NULL -- an answered or cancelled message is made due only so that a worker skips it
 		AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = wanted AND a.early) AND NOT EXISTS (SELECT FROM jetbox.ends(ARRAY[wanted]))
 	ON CONFLICT DO NOTHING;
 	WITH freed AS (

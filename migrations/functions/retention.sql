@@ -7,6 +7,7 @@
 --   - when its partition is dropped while Postgres holds a copy of the job. Its records move to inbox_foreign in the same transaction,
 --     so the inbox still knows whether the job has finished, and for which consumers.
 --   - when its job leaves jetbox.scheduled or ends its batch, or an operator redrives it, and it has no partition.
+--   - when a subscription imports an event whose ID is too far in the future to have a partition.
 
 -- id_day returns the UTC day in a UUIDv7, or -infinity for any other ID.
 CREATE OR REPLACE FUNCTION jetbox.id_day(id uuid) RETURNS date LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
@@ -175,6 +176,7 @@ BEGIN
 	DELETE FROM jetbox.postponed p WHERE p.due_at < cutoff AND NOT EXISTS (SELECT FROM jetbox.consumer c WHERE c.name = p.consumer AND c.seen_at >= cutoff);
 	DELETE FROM jetbox.failed_attempt f WHERE f.failed_at < cutoff AND NOT jetbox.is_retained(f.message_id);
 	DELETE FROM jetbox.kept_cursor c WHERE c.kept_at < cutoff AND NOT jetbox.is_retained(c.message_id);
+	DELETE FROM jetbox.correction c WHERE c.corrected_at < cutoff AND NOT jetbox.is_retained(c.message_id);
 	DELETE FROM jetbox.run_log WHERE written_at < cutoff;
 	DELETE FROM jetbox.running WHERE expires_at < now();
 END $$;
@@ -215,7 +217,7 @@ REVOKE EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.out
 	jetbox.drop_week(date), jetbox.look_up_day(uuid) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.keep_inbox() TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.request_retention(text, text[], interval) TO jetbox_worker;
-GRANT EXECUTE ON FUNCTION jetbox.pin_ids(uuid[]) TO jetbox_api, jetbox_operator;
+GRANT EXECUTE ON FUNCTION jetbox.pin_ids(uuid[]) TO jetbox_relay, jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.inbox_weeks() TO jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator, jetbox_producer;
 GRANT EXECUTE ON FUNCTION jetbox.inbox_covers(date), jetbox.inbox_day(uuid), jetbox.id_day(uuid), jetbox.look_up_day(uuid)
 	TO jetbox_relay, jetbox_producer, jetbox_worker, jetbox_api, jetbox_operator;

@@ -8,13 +8,13 @@ FROM jetbox.running r
 WHERE r.subject IS NOT NULL AND r.expires_at > clock_timestamp() AND NOT EXISTS (
 	SELECT FROM jetbox.inbox i WHERE i.message_id = r.message_id AND i.consumer = r.consumer OFFSET 0);
 
--- failure lists the rows of failed_attempt that users see. A worker records some attempts before they start, with an error that begins
--- with deadletter.Unfinished. Such an attempt is hidden while it is running, or is too recent to be listed as running.
--- A negative attempt is a snooze, which is not a failure.
+-- failure lists the rows of failed_attempt that users see. A worker records some attempts before they start.
+-- Such an attempt is hidden while it is running, or is too recent to be listed as running.
+-- A snooze is not a failure.
 CREATE OR REPLACE VIEW jetbox.failure AS
-SELECT f.message_id, f.consumer, f.attempt, f.error, f.failed_at, f.retry_at, f.busy_key, f.job_subject, f.error_type FROM jetbox.failed_attempt f
-WHERE f.attempt >= 0 AND CASE WHEN f.retry_at IS NOT NULL THEN true
-	WHEN f.failed_at > now() - interval '2 seconds' AND starts_with(f.error, 'the worker died') THEN false
+SELECT f.message_id, f.consumer, f.attempt, f.error, f.failed_at, f.retry_at, f.busy_key, f.job_subject, f.error_type, f.kind FROM jetbox.failed_attempt f
+WHERE f.kind <> 'snoozed' AND CASE WHEN f.retry_at IS NOT NULL THEN true
+	WHEN f.failed_at > now() - interval '2 seconds' AND f.kind IN ('suspected', 'crashed') THEN false
 	ELSE NOT EXISTS (SELECT FROM jetbox.at_work r WHERE (r.message_id, r.attempt) = (f.message_id, f.attempt) OFFSET 0) END;
 
 -- progress is for consumers in any language, at work on a message that they have claimed. It says how far the work is. Call it once

@@ -178,6 +178,8 @@ BEGIN
 	SELECT CASE
 			WHEN pause.until IS NOT NULL THEN concat(coalesce('consumer ' || pause.consumer, 'subject ' || pause.pattern), ' with key ' || nullif(pause.key, ''), ' to be resumed')
 			WHEN h.waits_for = 'stream' THEN 'a stream that accepts subject ' || h.subject
+			WHEN h.waits_for = 'retry' AND EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = wanted AND f.kind = 'snoozed' AND f.retry_at > now())
+				THEN 'the end of its snooze'
 			WHEN h.waits_for IN ('time', 'retry') THEN 'its time'
 			WHEN h.waits_for = 'answer' THEN 'its answer'
 			WHEN h.waits_for = 'handler' THEN jetbox.explain_unhandled(h.subject)

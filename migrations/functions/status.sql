@@ -37,11 +37,13 @@ BEGIN
 		WHERE s.place = 'stream' AND (s.state = 'waiting' OR s.state = 'retrying' AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = s.id AND f.retry_at > now()))
 			AND p.until > now() AND jetbox.matches(s.subject, p.subjects)
 		UNION ALL
+		SELECT 'the end of its snooze', f.retry_at FROM jetbox.failed_attempt f WHERE f.message_id = s.id AND f.kind = 'snoozed' AND f.retry_at > now()
+		UNION ALL
 		SELECT 'a worker to record its answer', NULL WHERE s.state = 'retrying' AND jetbox.is_answered(s.id)
 		LIMIT 1) w ON true
 	CROSS JOIN LATERAL (
 		SELECT max(f.attempt) AS attempts, max(f.failed_at) AS failed_at, max(f.retry_at) AS retry_at, (array_agg(f.consumer ORDER BY f.failed_at DESC))[1] AS consumer,
-			jsonb_agg(jsonb_strip_nulls(jsonb_build_object('attempt', f.attempt, 'at', f.failed_at, 'error', f.error, 'type', f.error_type)) ORDER BY f.attempt) AS errors
+			jsonb_agg(jsonb_strip_nulls(jsonb_build_object('attempt', f.attempt, 'at', f.failed_at, 'error', f.error, 'type', f.error_type, 'kind', nullif(f.kind, 'failed'))) ORDER BY f.attempt) AS errors
 		FROM jetbox.failure f WHERE f.message_id = s.id) f
 	WHERE s.place IS NOT NULL
 	UNION ALL

@@ -55,11 +55,12 @@ func (f *inflight) remove(d *delivery.Delivery) bool {
 	if ok {
 		delete(f.all, d.Msg)
 		f.bytes -= len(d.Msg.Data())
-		f.settled.add(time.Now())
+		weight := 1.0
 		if d.Handler != nil && d.MayBeCheckedAhead() {
 			// The lookahead needs messages to arrive about 300 ms before they start, instead of the usual 50 ms.
-			f.settled.weight += 5
+			weight = 6
 		}
+		f.settled.add(time.Now(), weight)
 		if d.State == delivery.New || d.State == delivery.NotNow {
 			f.skipped = f.skipped * 3 / 4
 		} else {
@@ -147,7 +148,9 @@ type recentCount struct {
 	last   time.Time
 }
 
-func (c *recentCount) add(now time.Time) { c.weight, c.last = c.decayed(now)+1, now }
+func (c *recentCount) add(now time.Time, weight float64) {
+	c.weight, c.last = c.decayed(now)+weight, now
+}
 
 func (c *recentCount) at(now time.Time) int { return int(c.decayed(now)) }
 

@@ -99,9 +99,9 @@ func (r *Run) LogWithTrace() string {
 // Refuse makes d a dead letter without another attempt.
 func (d *Delivery) Refuse(why error) { d.Finish(nil, verdict.Refuse(why)) }
 
-// Screen finishes a new message without calling its handler in three cases: the message's external answer has already
-// arrived, the message has no attempts left, or the handler's circuit breaker is open. The history of d must have been
-// loaded.
+// Screen finishes a new message without calling its handler in four cases: the message's external answer has already
+// arrived, the message has no attempts left, it must wait after a crash, or the handler's circuit breaker is open.
+// The history of d must have been loaded.
 func (d *Delivery) Screen() {
 	if d.State != New {
 		return
@@ -118,6 +118,8 @@ func (d *Delivery) Screen() {
 		d.Refuse(errors.New(verdict.Line(d.LastError, MaxReason)))
 	case d.HadLastAttempt():
 		d.Refuse(fmt.Errorf("%s failed; the last error was: %s", words.Count(int64(d.Attempt-1), "attempt", "attempts"), verdict.Line(d.LastError, MaxReason)))
+	case d.LastKind == deadletter.Crashed && d.Attempt != d.Scheduled && d.Handler.Limits.GiveUpAfter > 0 && !d.Noted && !d.Answered:
+		d.Finish(nil, ErrCrashed)
 	case d.DeferIfLocked():
 	default:
 		if why := d.Handler.Blocks(d); why != nil {
@@ -137,10 +139,10 @@ func (d *Delivery) HadLastAttempt() bool {
 	return expired || d.Attempt > d.Handler.Limits.MaxAttempts
 }
 
-// LatestAttempt returns the number of the last attempt that was actually made. If d was refused because of the outcome
+// LatestAttempt returns the number of the last attempt that was actually made. If d was refused or delayed because of the outcome
 // of its previous attempt, the result is the number of that previous attempt.
 func (d *Delivery) LatestAttempt() int {
-	if d.IsRefused() && d.Handler != nil && (d.HasFinalAnswer() || d.HadLastAttempt()) {
+	if d.IsRefused() && d.Handler != nil && (d.HasFinalAnswer() || d.HadLastAttempt()) || errors.Is(d.Failure, ErrCrashed) {
 		return max(d.Attempt-1, 1)
 	}
 	return d.Attempt
@@ -199,7 +201,7 @@ func (d *Delivery) IsSuspect() bool { return d.broken >= maxBroken-1 }
 // count.
 func (d *Delivery) Unaccounted() bool {
 	return !d.WasReturned && (d.Meta.NumDelivered > uint64(d.Attempt) || d.HasTurn() && d.Redelivered()) || d.AfterCrash ||
-		d.Uncounted || d.LastError == deadletter.Unfinished
+		d.Uncounted || d.LastKind == deadletter.Crashed
 }
 
 // NeverCrashed reports whether it is certain that no delivery of d has crashed a worker or broken its connection to Postgres.

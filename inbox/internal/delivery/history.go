@@ -15,6 +15,10 @@ type History struct {
 	Scheduled int    // the number of the latest attempt that was scheduled as a retry, or zero
 	LastError string // the error of the previous attempt, or empty if there was none
 	Cursor    string // the cursor that an earlier attempt saved
+	Crashes   int    // the number of crashes that have counted as attempts
+
+	LastKind  deadletter.Kind // the kind of LastError
+	Corrected *Payload        // the payload that an operator has corrected, or nil
 
 	FailingFor  time.Duration // the time since the message first failed or was deferred
 	FailureSpan time.Duration // the time from the first failure or deferral to the latest failed attempt
@@ -55,16 +59,6 @@ const (
 	OnHold                  // the message's subject is paused, has no handler yet, or its rule has changed
 )
 
-// Special values in jetbox.failed_attempt.
-const (
-	// WhileBusy is the attempt number of the row that records a deferral. A deferral does not count as an attempt.
-	WhileBusy = 0
-	// WhileSnoozed is the attempt number of the row that records when a snooze ends. A snooze is not a failure.
-	WhileSnoozed = -1
-	// finalPrefix starts the error text of an external answer that reports a permanent failure.
-	finalPrefix = "the answer is final: "
-)
-
 // Fact is one row returned by the SQL function jetbox.inbox_state, whose comment describes the possible values of Kind.
 type Fact struct {
 	Kind                    string
@@ -79,7 +73,7 @@ type Fact struct {
 func (d *Delivery) ResetHistory() {
 	h := History{Attempt: 1}
 	if d.Noted {
-		h = History{Attempt: d.Attempt, Scheduled: d.Scheduled, LastError: d.LastError, FailingFor: d.FailingFor, FailureSpan: d.FailureSpan, WasDeferred: d.WasDeferred, RetriedAt: d.RetriedAt, Deferral: d.Deferral}
+		h = History{Attempt: d.Attempt, Scheduled: d.Scheduled, LastError: d.LastError, LastKind: d.LastKind, FailingFor: d.FailingFor, FailureSpan: d.FailureSpan, WasDeferred: d.WasDeferred, RetriedAt: d.RetriedAt, Deferral: d.Deferral}
 	}
 	d.History = h
 }
@@ -95,8 +89,12 @@ func (d *Delivery) Learn(f Fact) {
 		d.State = Parked
 	case f.Kind == "answered" && f.Error == "":
 		d.Answered = true
-	case f.Kind == "answered" && strings.HasPrefix(f.Error, finalPrefix):
-		d.LastError = f.Error
+	case f.Kind == "final":
+		d.LastError, d.LastKind = f.Error, deadletter.Final
+	case f.Kind == "crashes":
+		d.Crashes = f.Attempt
+	case f.Kind == "corrected":
+		d.Corrected = &Payload{Body: []byte(f.Cursor), ContentType: f.Error}
 	case f.Kind == "cursor":
 		d.Cursor = f.Cursor
 	case f.Kind == "scheduled":
@@ -104,18 +102,19 @@ func (d *Delivery) Learn(f Fact) {
 	case f.Kind == "retried":
 		d.RetriedAt = time.Now().Add(-f.FailingFor)
 	case f.Kind == "deferred":
-		d.Deferral = verdict.Deferral{At: time.Now().Add(-f.FailingFor), Error: strings.TrimPrefix(f.Error, deadletter.NotCalled)}
+		d.Deferral = verdict.Deferral{At: time.Now().Add(-f.FailingFor), Error: f.Error}
 	case f.Kind == "snoozed":
 		d.WasSnoozed = true
 	case f.Kind == "shared":
 		d.Shared = true
-	case f.Kind == "tried" && !d.Noted:
-		d.Attempt, d.WasDeferred, d.LastError = f.Attempt+1, f.Attempt == WhileBusy, f.Error
+	case strings.HasPrefix(f.Kind, "last ") && !d.Noted:
+		d.LastKind = deadletter.Kind(strings.TrimPrefix(f.Kind, "last "))
+		d.Attempt, d.WasDeferred, d.LastError = f.Attempt+1, d.LastKind.IsDeferral(), f.Error
 		d.FailingFor, d.FailureSpan = f.FailingFor, f.FailureSpan
-		if strings.HasPrefix(f.Error, deadletter.Unfinished) {
+		if d.LastKind.IsSuspect() {
 			d.broken = max(d.broken, maxBroken-1)
 		}
-		if d.Uncounted = f.Error == deadletter.Uncounted; d.Uncounted {
+		if d.Uncounted = d.LastKind == deadletter.Suspected; d.Uncounted {
 			d.Attempt, d.FailureSpan = f.Attempt, 0
 		}
 	}
@@ -125,4 +124,4 @@ func (d *Delivery) Learn(f Fact) {
 func (h *History) HasFailedBefore() bool { return h.WasDeferred || h.Attempt > 1 }
 
 // HasFinalAnswer reports whether the message's last error is a final failure from jetbox.answer_failed.
-func (h *History) HasFinalAnswer() bool { return strings.HasPrefix(h.LastError, finalPrefix) }
+func (h *History) HasFinalAnswer() bool { return h.LastKind == deadletter.Final }

@@ -95,12 +95,20 @@ func (d *Delivery) IsUnhandled() bool {
 
 // IsLarge reports whether the payload is too large for NATS. A large payload stays in Postgres, and the message carries
 // only a reference to it.
-func (d *Delivery) IsLarge() bool { return d.Env.ContentType == wire.LargeType }
+func (d *Delivery) IsLarge() bool { return d.Carried().ContentType == wire.LargeType }
 
 // Payload returns the message's payload. A large payload is available only while the handler is running.
 func (d *Delivery) Payload() Payload {
 	if d.Whole != nil {
 		return *d.Whole
+	}
+	return d.Carried()
+}
+
+// Carried is like Payload, but returns only the reference to a large payload.
+func (d *Delivery) Carried() Payload {
+	if d.Corrected != nil {
+		return *d.Corrected
 	}
 	return Payload{d.Msg.Data(), d.Env.ContentType}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -51,6 +52,13 @@ const (
 
 var errNoAnswer = errors.New("timed out waiting for an answer")
 
+var (
+	// ErrCrashed is the failure of a delivery that finds that the previous attempt has crashed its worker. The handler is not called.
+	ErrCrashed = errors.New(deadletter.Unfinished)
+	// ErrDisconnected is the failure of a message that keeps breaking the worker's connection to Postgres.
+	ErrDisconnected = errors.New(deadletter.Unfinished)
+)
+
 // Decide returns the outcome of the run r for a message with the history h. It has no side effects other than calling backoff,
 // at most once.
 func Decide(h *History, r *Run, l Limits, backoff verdict.RetryDelay) Outcome {
@@ -86,6 +94,10 @@ func Decide(h *History, r *Run, l Limits, backoff verdict.RetryDelay) Outcome {
 		return Outcome{Kind: Awaiting}
 	case r.Failure == nil:
 		return delayed(Awaiting, errNoAnswer)
+	case errors.Is(r.Failure, ErrCrashed):
+		// A crash interrupts all of the worker's jobs, so the delay starts at a minute, and doubles with each crash.
+		delay := time.Minute << min(max(h.Crashes-1, 0), 20)
+		return Outcome{Kind: Retry, Delay: max(time.Minute, min(delay, l.GiveUpAfter-h.FailingFor))}
 	}
 	if reason := reasonToGiveUp(h, r.Failure, l); reason != nil {
 		return Outcome{Kind: Dead, Reason: reason}
@@ -104,7 +116,7 @@ func reasonToGiveUp(h *History, failure error, l Limits) error {
 	switch {
 	case verdict.Is[*verdict.PermanentError](failure), verdict.Is[verdict.Refusal](failure):
 		return failure
-	case verdict.Is[verdict.Snooze](failure):
+	case verdict.Is[verdict.Snooze](failure), errors.Is(failure, ErrCrashed):
 	case h.Attempt >= l.MaxAttempts && !verdict.Is[*verdict.BusyError](failure):
 		return fmt.Errorf("attempt %d of %d failed: %w", h.Attempt, max(h.Attempt, l.MaxAttempts), failure)
 	case l.expired(h.FailingFor) && h.WasDeferred && verdict.Is[*verdict.BusyError](failure):

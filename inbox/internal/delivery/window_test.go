@@ -72,3 +72,21 @@ func TestWindow_ShrinksToOneProbeAndReopensAMinuteAfterThePause(t *testing.T) {
 		}
 	})
 }
+
+func TestWindow_ShrinksAfterATimeoutOnlyIfNoCallHasSucceededQuickly(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		chosen  bool
+		success time.Duration
+		want    int
+	}{"a quick success": {false, time.Second, 6}, "a slow success": {false, 50 * time.Second, 0}, "a size that the user has set": {true, 50 * time.Second, 6}} {
+		w, began := NewWindow(8, true, time.Minute), time.Now().Add(-time.Minute)
+		w.IgnoresTimeouts = tt.chosen
+		w.Enter()
+		w.Enter()
+		w.Succeeded(tt.success)
+		if w.TimedOut(began); room(w) != tt.want {
+			t.Errorf("%s: the window has room for %d calls, want %d", name, room(w), tt.want)
+		}
+	}
+}

@@ -18,7 +18,6 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -229,7 +228,7 @@ func (p *Processor) trySettleAlone(ctx context.Context, d *delivery.Delivery) er
 		case ok && (d.Finished || !o.Blames || !d.BreaksPostgres()):
 			return err
 		case ok && o.Lost:
-			d.Finish(nil, fmt.Errorf("%s: %w", deadletter.Unfinished, err))
+			d.Finish(nil, fmt.Errorf("%w: %w", delivery.ErrDisconnected, err))
 		default:
 			d.Finish(nil, err)
 		}
@@ -258,7 +257,7 @@ const LargestPayload = 64 << 20
 // attemptLarge is like attempt for a payload that is too large for NATS. It waits until enough memory is available, and
 // then reads the payload from Postgres.
 func (p *Processor) attemptLarge(ctx context.Context, d *delivery.Delivery) (unlist func(), err error) {
-	_, length, _ := strings.Cut(string(d.Msg.Data()), " ")
+	_, length, _ := strings.Cut(string(d.Carried().Body), " ")
 	size, err := strconv.ParseInt(length, 10, 64)
 	if err != nil || size < 0 || size > LargestPayload {
 		d.Refuse(store.ErrNoPayload)
@@ -270,7 +269,7 @@ func (p *Processor) attemptLarge(ctx context.Context, d *delivery.Delivery) (unl
 	defer p.Memory.Release(size)
 	defer func() { d.Whole = nil }()
 	err = p.Postgres.Insist(p.Open, func() error {
-		d.Whole, err = store.ReadPayload(ctx, p.Postgres.Pool, d.Msg.Data())
+		d.Whole, err = store.ReadPayload(ctx, p.Postgres.Pool, d.Carried().Body)
 		return verdict.AsOutage(err)
 	})
 	if err != nil {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -35,10 +34,10 @@ func (l *load) findRetryRequests(b *pgx.Batch) {
 
 // deferralsSQL summarizes the deferred messages of each subject, from a sample. error is empty unless the subject's latest failure was a deferral.
 const deferralsSQL = `
-SELECT job_subject AS subject, (array_agg(CASE attempt WHEN 0 THEN left(error, 1000) ELSE '' END ORDER BY failed_at DESC, attempt))[1] AS error,
-	array_agg(DISTINCT coalesce(busy_key, '')) FILTER (WHERE attempt = 0 AND retry_at > now()) AS keys
-FROM (SELECT * FROM jetbox.failed_attempt WHERE job_subject IS NOT NULL AND retry_at IS NOT NULL LIMIT 50000) f
-GROUP BY consumer, job_subject HAVING bool_or(attempt = 0) AND jetbox.shares_history($1, min(consumer)) ORDER BY max(failed_at)`
+SELECT job_subject AS subject, (array_agg(CASE WHEN deferred THEN left(error, 1000) ELSE '' END ORDER BY failed_at DESC, attempt))[1] AS error,
+	array_agg(DISTINCT coalesce(busy_key, '')) FILTER (WHERE deferred AND retry_at > now()) AS keys
+FROM (SELECT *, kind IN ('deferred', 'blocked') AS deferred FROM jetbox.failed_attempt WHERE job_subject IS NOT NULL AND retry_at IS NOT NULL LIMIT 50000) f
+GROUP BY consumer, job_subject HAVING bool_or(deferred) AND jetbox.shares_history($1, min(consumer)) ORDER BY max(failed_at)`
 
 // RestoreBreakers tells the Judge of each handler which messages were deferred before this worker started.
 func (s Store) RestoreBreakers(ctx context.Context, db database.DB, handlers []*delivery.Handler) error {
@@ -50,7 +49,7 @@ func (s Store) RestoreBreakers(ctx context.Context, db database.DB, handlers []*
 		found, err := database.Collect[deferrals](ctx, tx, "look up the deferred messages", deferralsSQL, s.Consumer)
 		for _, f := range found {
 			if i := slices.IndexFunc(handlers, func(h *delivery.Handler) bool { return streams.Covers(h.Subject, f.Subject) }); i >= 0 {
-				handlers[i].Judge.Inherit(strings.TrimPrefix(f.Error, deadletter.NotCalled), f.Keys)
+				handlers[i].Judge.Inherit(f.Error, f.Keys)
 			}
 		}
 		return err

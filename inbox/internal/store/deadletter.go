@@ -12,8 +12,9 @@ import (
 )
 
 const failuresSQL = `
-SELECT DISTINCT ON (message_id, attempt) message_id, attempt, failed_at, error, coalesce(error_type, '') FROM jetbox.failed_attempt
-WHERE message_id = ANY ($2::uuid[]) AND attempt >= 0 AND jetbox.shares_history($1, consumer) ORDER BY message_id, attempt, failed_at DESC`
+SELECT DISTINCT ON (message_id, attempt) message_id, attempt, failed_at, error, coalesce(error_type, ''), CASE kind WHEN 'failed' THEN '' ELSE kind END
+FROM jetbox.failed_attempt
+WHERE message_id = ANY ($2::uuid[]) AND kind <> 'snoozed' AND jetbox.shares_history($1, consumer) ORDER BY message_id, attempt, failed_at DESC`
 
 // AddDeadLetters inserts ds into jetbox.dead_letter together with their recorded attempts. It returns the number of
 // attempts in each dead letter.
@@ -25,20 +26,20 @@ func (s Store) AddDeadLetters(ctx context.Context, tx pgx.Tx, ds []*delivery.Del
 	var a deadletter.Attempt
 	history := map[*delivery.Delivery][]deadletter.Attempt{}
 	remember := func(d *delivery.Delivery) { history[d] = append(history[d], a) }
-	Ask(&b, ds, remember, []any{&a.Attempt, &a.At, &a.Error, &a.Type}, failuresSQL, s.Consumer, delivery.IDs(ds))
+	Ask(&b, ds, remember, []any{&a.Attempt, &a.At, &a.Error, &a.Type, &a.Kind}, failuresSQL, s.Consumer, delivery.IDs(ds))
 	if err := tx.SendBatch(ctx, &b).Close(); err != nil {
 		return nil, fmt.Errorf("read the failed attempts: %w", err)
 	}
 	letters, counts := make([]deadletter.Letter, len(ds)), map[*delivery.Delivery]int{}
 	for i, d := range ds {
 		attempts := len(history[d])
-		if attempts > 0 && history[d][0].Attempt == delivery.WhileBusy { // a deferral is not a failed attempt
+		if attempts > 0 && history[d][0].Kind.IsDeferral() { // a deferral is not a failed attempt
 			attempts--
 		}
 		counts[d] = attempts
 		letters[i] = deadletter.Letter{
 			MessageID: d.Env.ID, Consumer: s.Consumer, Subject: d.Subject(), Key: d.Env.Key,
-			Headers: d.Env.Headers, Payload: d.Msg.Data(), ContentType: d.Env.ContentType,
+			Headers: d.Env.Headers, Payload: d.Carried().Body, ContentType: d.Carried().ContentType,
 			Reason: verdict.Line(d.Outcome.Reason.Error(), delivery.MaxReason), Errors: history[d], Attempts: attempts,
 			Stream: d.Meta.Stream, StreamSeq: d.Meta.Sequence.Stream,
 		}

@@ -9,7 +9,6 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
@@ -109,13 +108,13 @@ func (l *load) dropEarlierTurns(b *pgx.Batch) {
 }
 
 const loadSQL = `
-SELECT id, kind, attempt, error, cursor, failing_for, failure_span, pattern, key, version, work_queues FROM jetbox.load_messages($1, $2, NULL, $3, $4, $5, $6)`
+SELECT id, kind, attempt, error, cursor, failing_for, failure_span, pattern, key, version, work_queues FROM jetbox.load_messages($1, $2, NULL, $3, $4, NULL, $5)`
 
-// loadCallsSQL is loadSQL for external calls that are about to start. It first claims the calls in $7, and also reads the database's
-// lineage. The condition on $7 is a subquery, because Postgres would otherwise plan the statement again for every execution.
+// loadCallsSQL is loadSQL for external calls that are about to start. It first claims the calls in $6, and also reads the database's
+// lineage. The condition on $6 is a subquery, because Postgres would otherwise plan the statement again for every execution.
 const loadCallsSQL = `
 SELECT id, 'running', 0, '', '', interval '0', interval '0', '', '', 0::bigint, NULL::text[]
-FROM (SELECT * FROM jetbox.open_answers($7) UNION SELECT * FROM jetbox.claim_retries($1, $7, $8)) AS taken (id) WHERE (SELECT $7 <> '{}')
+FROM (SELECT * FROM jetbox.open_answers($6) UNION SELECT * FROM jetbox.claim_retries($1, $6, $7)) AS taken (id) WHERE (SELECT $6 <> '{}')
 UNION ALL` + loadSQL + `
 UNION ALL SELECT NULL, 'lineage', 0, '', '', '0', '0', '', lineage, 0, NULL FROM jetbox.answer_lineage() AS lineage WHERE lineage IS NOT NULL`
 
@@ -127,7 +126,7 @@ func (l *load) read(b *pgx.Batch, early []*delivery.Delivery, cause *delivery.De
 	if cause != nil {
 		causeID = cause.ID()
 	}
-	sql, args := loadSQL, []any{l.Consumer, delivery.IDs(l.ds), delivery.IDs(early), longRetry, deadletter.Unfinished, causeID}
+	sql, args := loadSQL, []any{l.Consumer, delivery.IDs(l.ds), delivery.IDs(early), longRetry, causeID}
 	if len(l.calling) > 0 {
 		claims := delivery.Those(l.calling, needsClaim)
 		sql, args = loadCallsSQL, append(args, delivery.IDs(claims), copies(claims))

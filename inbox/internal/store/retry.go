@@ -18,6 +18,7 @@ import (
 //	place             used for                                         redelivered by
 //	jetbox.waiting    a message with a turn, whatever its delay        the relay, with its next turn
 //	jetbox.waiting    a delay of at least longRetry, on a work queue   the relay, which publishes it again
+//	jetbox.waiting    any snooze, on a work queue                      the relay, because NATS would put it before new messages
 //	jetbox.postponed  a delay above veryLongRetry, on other streams    this consumer's workers, by polling
 //	NATS              all other messages                               NATS
 //
@@ -49,7 +50,7 @@ func (s Store) schedule(b *pgx.Batch, ds []*delivery.Delivery, postponeAbove tim
 		switch {
 		case d.HasTurn():
 			withTurn = append(withTurn, d)
-		case delay(d) >= longRetry, d.Postponed:
+		case delay(d) >= longRetry, d.Postponed, d.Outcome.Kind == delivery.Snoozed:
 			// A message that was postponed before must stay in Postgres even for a short delay, because NATS no longer
 			// has it.
 			long = append(long, d)

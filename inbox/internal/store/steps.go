@@ -54,7 +54,7 @@ func deathNotice(d *delivery.Delivery, attempts int) string {
 		Attempts int             `json:"attempts"`
 		Payload  json.RawMessage `json:"payload"`
 	}{d.Env.ID, deadletter.Text(d.Subject()), deadletter.Text(verdict.Line(d.Outcome.Reason.Error(), delivery.MaxReason)), attempts, nil}
-	payload, raw := deadletter.SplitPayload(d.Env.ContentType, d.Msg.Data())
+	payload, raw := deadletter.SplitPayload(d.Carried().ContentType, d.Carried().Body)
 	if payload != nil {
 		about.Payload = json.RawMessage(*payload)
 	} else {

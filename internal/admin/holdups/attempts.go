@@ -43,24 +43,21 @@ WITH recent AS (
 	WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = r.message_id AND (r.reader IN ('', i.consumer) OR i.consumer = '$relay') OFFSET 0)
 		AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = r.message_id AND r.reader IN ('', d.consumer) OFFSET 0)
 		AND (r.retry_at > now() OR r.message_id NOT IN (SELECT w.message_id FROM jetbox.at_work w))
-		AND NOT EXISTS (SELECT FROM jetbox.failed_attempt s WHERE s.message_id = r.message_id AND s.attempt < 0 AND s.failed_at > r.failed_at OFFSET 0)
+		AND NOT EXISTS (SELECT FROM jetbox.failed_attempt s WHERE s.message_id = r.message_id AND s.kind = 'snoozed' AND s.failed_at > r.failed_at OFFSET 0)
 		AND NOT EXISTS (SELECT FROM jetbox.held_job h WHERE h.place = 'awaited' AND h.message_id = r.message_id OFFSET 0)
 	ORDER BY message_id, reader, failed_at DESC
 ), named AS ( -- a consumer in another language does not record the subject
 	SELECT l.*, coalesce(l.job_subject, s.subject) AS subject,
-		(SELECT min(coalesce(f.deferred_since, f.failed_at)) FROM jetbox.failed_attempt f WHERE f.message_id = l.message_id AND f.attempt >= 0) AS first_at
+		(SELECT min(coalesce(f.deferred_since, f.failed_at)) FROM jetbox.failed_attempt f WHERE f.message_id = l.message_id AND f.kind <> 'snoozed') AS first_at
 	FROM latest l LEFT JOIN jetbox.states(ARRAY (SELECT message_id FROM latest WHERE job_subject IS NULL)) s ON s.id = l.message_id
 ), grouped AS (
-	SELECT DISTINCT ON (subject) subject, count(*) OVER same AS jobs, max(n) OVER same = 2000 AS capped, bool_and(attempt = 0) OVER same AS deferred,
+	SELECT DISTINCT ON (subject) subject, count(*) OVER same AS jobs, max(n) OVER same = 2000 AS capped, bool_and(kind IN ('deferred', 'blocked')) OVER same AS deferred,
 		min(first_at) OVER same AS since, failed_at AS last, message_id::text AS example, consumer, error
 	FROM named WHERE subject IS NOT NULL WINDOW same AS (PARTITION BY subject) ORDER BY subject, failed_at DESC
 )
 SELECT subject, jobs, capped, deferred, since, last, example, consumer, error, ` + PlainError + ` AS filter, ` + deadletter.ResponseSQL + `whole` + deadletter.ResponseEnd + ` AS response
 FROM (
-	SELECT subject, jobs, capped, deferred, since, last, example, consumer, error AS whole, jetbox.shorten(split_part(` + CallError + `, E'\n', 1), 200) AS error FROM grouped) g`
-
-// CallError is an SQL expression that returns the error column with the prefix deadletter.NotCalled removed.
-const CallError = `regexp_replace(error, '^` + deadletter.NotCalled + `', '')`
+	SELECT subject, jobs, capped, deferred, since, last, example, consumer, error AS whole, jetbox.shorten(split_part(error, E'\n', 1), 200) AS error FROM grouped) g`
 
 // PlainError is an SQL expression that normalizes the error column by replacing the numbers, timestamps and IDs that vary between
 // messages. It preserves SQLSTATE codes and the addresses of endpoints.

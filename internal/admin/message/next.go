@@ -139,14 +139,14 @@ func (s Status) processing(f holdups.Facts) Next {
 	return Next{For: "delivery to consumer " + c.Name}
 }
 
-// busy returns a description of the handler if it last responded that it is busy, and "" otherwise. Such a response is recorded
-// as attempt 0.
+// busy returns a description of the handler if it last responded that it is busy, and "" otherwise. Such a response is the first of
+// the errors.
 func (s Status) busy() string {
 	n := len(s.Errors)
-	if n == 0 || s.Errors[0].Attempt != 0 || s.Errors[0].At.Before(s.Errors[n-1].At) {
+	if n == 0 || !s.Errors[0].Kind.IsDeferral() || s.Errors[0].At.Before(s.Errors[n-1].At) {
 		return ""
 	}
-	why, _, _ := strings.Cut(strings.TrimPrefix(s.Errors[0].Error, deadletter.NotCalled), "\n")
+	why, _, _ := strings.Cut(s.Errors[0].Error, "\n")
 	return "its handler to recover (" + why + ")"
 }
 
@@ -166,9 +166,9 @@ func (s Status) untilTaken(busy string, f holdups.Facts) Next {
 // it.
 func (s Status) attempt(f holdups.Facts) Next {
 	next, why := value(s.Attempts)+1, ""
-	if n := len(s.Errors); n > 0 && strings.HasPrefix(s.Errors[n-1].Error, deadletter.Unfinished) {
+	if n := len(s.Errors); n > 0 && s.Errors[n-1].Kind.IsSuspect() {
 		why = ", which cannot start while another job suspected of causing a crash is running"
-		if s.Errors[n-1].Error == deadletter.Uncounted {
+		if s.Errors[n-1].Kind == deadletter.Suspected {
 			next--
 		}
 	}

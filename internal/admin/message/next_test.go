@@ -69,7 +69,7 @@ func TestAwait_NamesWhatAMessageWaitsFor(t *testing.T) {
 			},
 		},
 		"attempt 1, which cannot start while another job suspected of causing a crash is running": {
-			message.Status{Status: "sent", Subject: new("jobs.email"), Attempts: new(1), Errors: []deadletter.Attempt{{Attempt: 1, Error: deadletter.Uncounted}}}, nil,
+			message.Status{Status: "sent", Subject: new("jobs.email"), Attempts: new(1), Errors: []deadletter.Attempt{{Attempt: 1, Kind: deadletter.Suspected}}}, nil,
 		},
 		"attempt 2": {message.Status{Status: "sent", Subject: new("jobs.email"), Attempts: new(1)}, nil},
 	} {

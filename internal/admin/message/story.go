@@ -205,8 +205,9 @@ const scheduledSQL = `
 SELECT run_at AS at, 'scheduled' AS what, 'to run at this time on ' || subject AS text, 0 AS attempt, NULL::json AS result, NULL::uuid AS other
 FROM jetbox.scheduled WHERE message_id = $1
 UNION ALL
-SELECT failed_at, 'snoozed', 'by ' || consumer || '; to end the snooze early: jetbox retry ' || message_id, 0, NULL, NULL
-FROM jetbox.failed_attempt WHERE message_id = $1 AND attempt < 0`
+SELECT failed_at, 'snoozed', 'by ' || consumer || coalesce(to_char(retry_at AT TIME ZONE 'UTC', '" until "YYYY-MM-DD HH24:MI:SS "UTC"'), '')
+	|| '; to end the snooze early: jetbox retry ' || message_id, 0, NULL, NULL
+FROM jetbox.failed_attempt WHERE message_id = $1 AND kind = 'snoozed'`
 
 func fromSchedule(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]Moment, error) {
 	return database.Collect[Moment](ctx, db, "message: read the scheduled time", scheduledSQL, id)
@@ -254,7 +255,7 @@ func fromInbox(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment, 
 	for _, r := range runs {
 		switch {
 		case r.Error != "":
-			list = append(list, failure(deadletter.Attempt{Attempt: r.Attempt, At: r.At, Error: r.Error}, r.Consumer))
+			list = append(list, failure(deadletter.Attempt{Attempt: r.Attempt, At: r.At, Error: r.Error, Kind: r.Kind}, r.Consumer))
 		case r.Cancelled:
 			list = append(list, Moment{At: r.At, What: audit.Cancel, Text: inBulk})
 		case r.Consumer == deadletter.Relay:
@@ -312,8 +313,11 @@ func failure(e deadletter.Attempt, consumer string) Moment {
 	if rest != "" && strings.HasPrefix(first, "http ") { // the remaining lines are the endpoint's response
 		first += ": " + strings.Join(strings.Fields(rest), " ")
 	}
+	if e.Kind == deadletter.Blocked {
+		first = "deferred without a call, because an earlier call failed with: " + first
+	}
 	m := Moment{At: e.At, What: failed, Attempt: e.Attempt, Text: "by " + consumer + ": " + first, consumer: consumer}
-	if e.Attempt == 0 { // attempt 0 means that the handler was busy
+	if e.Attempt == 0 { // a deferral has no attempt number, and older dead letters do not record its kind
 		m.What = busy
 	}
 	return m

@@ -28,7 +28,7 @@ type Retrying struct {
 const retryingSQL = `
 WITH chosen AS MATERIALIZED (
 	SELECT DISTINCT f.message_id AS id
-	FROM (SELECT message_id, consumer, failed_at, retry_at, ` + holdups.CallError + ` AS error FROM jetbox.failed_attempt) f
+	FROM jetbox.failed_attempt f
 	WHERE f.retry_at > now() AND f.message_id > @after AND @consumer IN ('', f.consumer) AND (@ids::uuid[] IS NULL OR f.message_id = ANY (@ids))
 		AND NOT EXISTS (SELECT FROM jetbox.failed_attempt n
 			WHERE n.message_id = f.message_id AND n.consumer = f.consumer AND n.retry_at > now() AND n.failed_at > f.failed_at OFFSET 0)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
 	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
 )
@@ -153,11 +154,12 @@ func changedQueues(ctx context.Context, tx pgx.Tx, names, takes []string) (queue
 // noteKindSQL records whether a stream is a work queue. jetbox.inbox_state needs to know, because on a work queue a message that one
 // consumer has finished is finished for all consumers.
 const noteKindSQL = `
-WITH noted AS (UPDATE jetbox.relay_stream SET queue = $2 WHERE name = $1 AND queue IS DISTINCT FROM $2),
+WITH noted AS (UPDATE jetbox.relay_stream SET queue = $2, accepts = $3 WHERE name = $1 AND (queue, accepts) IS DISTINCT FROM ($2, $3)),
 	past AS (UPDATE jetbox.former_stream SET queue = $2 WHERE name = $1 AND queue IS DISTINCT FROM $2)
 UPDATE jetbox.consumer SET queue = $2 WHERE stream = $1 AND queue IS DISTINCT FROM $2`
 
-// NoteKind records whether a stream is a work queue.
+// NoteKind records whether a stream is a work queue, and which subjects it accepts.
 func NoteKind(ctx context.Context, db database.DB, cfg jetstream.StreamConfig) error {
-	return database.Exec(ctx, db, "record the retention policy of stream "+cfg.Name, noteKindSQL, cfg.Name, cfg.Retention == jetstream.WorkQueuePolicy)
+	return database.Exec(ctx, db, "record the retention policy of stream "+cfg.Name, noteKindSQL,
+		cfg.Name, cfg.Retention == jetstream.WorkQueuePolicy, streams.Carried(cfg))
 }

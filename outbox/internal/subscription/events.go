@@ -142,20 +142,30 @@ func isRefusal(err error) bool {
 	return errors.Is(err, errLarge) || ok && (e.Code == "23514" || slices.Contains([]string{"22", "54"}, e.Code[:2]))
 }
 
+// pinSQL lets the inbox record events whose IDs lie in the future, because their publisher has brought them forward.
+const pinSQL = `SELECT jetbox.pin_ids($1::text[]::uuid[])`
+
 func (im *Importer) insert(ctx context.Context, next position, events []event) error {
 	var b pgx.Batch // the statements of a batch run in one implicit transaction
 	next.GapAccepted, next.hasGap = false, false
 	if len(events) > 0 {
 		var columns enqueue.Columns
+		var future []string
 		sql := insertSQL
 		for i := range events {
 			if events[i].ContentType == wire.LargeType {
 				return errLarge
 			}
 			columns.AddRow(events[i].row())
+			if at, ok := uuidv7.Time(events[i].ID); ok && time.Until(at) > time.Hour {
+				future = append(future, events[i].ID.String())
+			}
 			if events[i].replayed {
 				sql = insertUnseenSQL
 			}
+		}
+		if len(future) > 0 {
+			b.Queue(pinSQL, future)
 		}
 		b.Queue(sql, columns.Args()...)
 	}

@@ -60,8 +60,8 @@ WITH held AS (
 	CROSS JOIN (SELECT coalesce('epoch'::timestamptz + nullif($14::bigint, 0) * interval '1 microsecond', clock_timestamp()) AS arrived_at) a
 	WHERE NOT EXISTS (SELECT FROM jetbox.waiting have WHERE have.message_id = w.message_id OFFSET 0)
 		AND NOT CASE WHEN EXISTS (SELECT FROM jetbox.waiting dead WHERE dead.pattern = w.pattern AND dead.line = w.line AND dead.due_at = 'infinity' OFFSET 0)
-			THEN EXISTS (SELECT FROM jetbox.inbox i, jetbox.relay_stream s
-				WHERE i.message_id = w.message_id AND i.day = jetbox.inbox_day(w.message_id) AND s.queue AND w.subject ~ s.takes OFFSET 0) ELSE false END
+			THEN jetbox.is_queue(w.subject)
+				AND EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = w.message_id AND i.day = jetbox.inbox_day(w.message_id) OFFSET 0) ELSE false END
 	ORDER BY id
 	RETURNING pattern, line, due_at, era
 )
