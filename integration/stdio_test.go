@@ -24,10 +24,11 @@ type parent struct {
 	stderr strings.Builder
 }
 
-func startParent(l *lab, firstLine string) *parent {
+func startParent(l *lab, firstLine string, env ...string) *parent {
 	l.t.Helper()
 	p := &parent{lab: l, cmd: exec.CommandContext(l.t.Context(), l.jetbox(), "up", "--stdio")}
 	p.cmd.Env, p.cmd.Stderr = append(os.Environ(), "DATABASE_URL="+l.url, "NATS_URL=", "TMPDIR="+l.dir), &p.stderr
+	p.cmd.Env = append(p.cmd.Env, env...)
 	out, err := p.cmd.StdoutPipe()
 	if err == nil {
 		p.in, err = p.cmd.StdinPipe()
@@ -197,4 +198,71 @@ func forward(t *testing.T, host, target string) string {
 		}
 	}()
 	return listener.Addr().String()
+}
+
+// stop shuts the child down, and returns its log.
+func (p *parent) stop() string {
+	p.t.Helper()
+	p.say(`{"type": "stop"}`)
+	if err := p.cmd.Wait(); err != nil {
+		p.t.Errorf("%v\n%s", err, &p.stderr)
+	}
+	return p.stderr.String()
+}
+
+func TestStdio_IgnoresInvalidInheritedVariablesAndKeepsItsAddress(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	l := newBareLab(t)
+	first := startParent(l, hello, "SHUTDOWN_TIMEOUT=10000", "LOG_LEVEL=verbose", "OTEL_EXPORTER_OTLP_PROTOCOL=grpc", "OTEL_EXPORTER_OTLP_ENDPOINT=http://127.0.0.1:1")
+	address := first.hear("ready")["url"]
+	second := startParent(l, hello)
+	if got := second.hear("ready")["url"]; got == address {
+		t.Errorf("two processes have the address %v", got)
+	}
+	second.stop()
+	if log := first.stop(); strings.Count(log, "an inherited variable is not valid") != 3 {
+		t.Errorf("want a warning for each of three variables:\n%s", log)
+	}
+	if got := startParent(l, hello).hear("ready")["url"]; got != address {
+		t.Errorf("the address is %v after a restart, want %v", got, address)
+	}
+}
+
+func TestStdio_RefusesSettingsThatCannotWork(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	l := newBareLab(t)
+	for _, tt := range []struct{ field, variable, want string }{
+		{`"database": "1/other"`, "A=1", "must use the same database"},
+		{`"variables": ["ACK_WAIT"]`, "ACK_WAIT=soon", "ACK_WAIT"},
+		{`"variables": []`, "JETBOX_STREAMS=maybe", "JETBOX_STREAMS"},
+		{`"database": "1/other"`, "NATS_URL=nats://" + testenv.UnreachableAddress(t), "set NATS_URL to an empty string"},
+	} {
+		p := startParent(l, "{"+tt.field+","+hello[1:], tt.variable)
+		if err := p.cmd.Wait(); p.cmd.ProcessState.ExitCode() != 2 || !strings.Contains(p.stderr.String(), tt.want) {
+			t.Errorf("%v: got %v\n%s", tt, err, &p.stderr)
+		}
+	}
+}
+
+func TestStdio_SendsASnoozedJobToTheBackOfItsQueue(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	p := startParent(newBareLab(t), `{"protocol": 1, "config": {"worker": {"calls": 1, "handlers": [{"subject": "jobs.*", "timeout": "5m"}]}}}`)
+	p.exec(`SELECT jetbox.enqueue('jobs.a', to_json(n)) FROM generate_series(1, 20) n`)
+	first := p.hear("job")
+	p.say(`{"type": "snooze", "call": %v, "seconds": 1}`, first["call"])
+	p.eventually(1, `SELECT count(*) FROM jetbox.failed_attempt WHERE retry_at < now()`)
+	for range 19 {
+		p.say(`{"type": "done", "call": %v}`, p.hear("job")["call"])
+	}
+	for _, reply := range []string{`"deferred", "seconds": 0.1`, `"snooze", "seconds": 3600`} {
+		job := p.hear("job")
+		if job["id"] != first["id"] || job["attempt"] != 1.0 || job["enqueued_at"] != first["enqueued_at"] || job["enqueued_at"] == nil {
+			t.Fatalf("got %v, want the same attempt as %v", job, first)
+		}
+		p.say(`{"type": %s, "call": %v}`, reply, job["call"])
+	}
+	p.eventually(1, `SELECT count(*) FROM jetbox.job_status(ARRAY[$1::uuid]) WHERE waits_for = 'the end of its snooze' AND run_at > now() + '50 minutes'`, first["id"])
 }

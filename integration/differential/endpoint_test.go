@@ -44,6 +44,7 @@ type call struct {
 	process          string // empty for a SQL handler
 	attempt          int
 	cursor           string
+	corrected        bool // from the payload
 	hasTenant        bool
 	began, ended     time.Time
 	outcome          outcome
@@ -78,7 +79,10 @@ func (e *endpoint) routes() http.Handler {
 }
 
 func (e *endpoint) serve(w http.ResponseWriter, r *http.Request) {
-	var payload struct{ Name string }
+	var payload struct {
+		Name      string
+		Corrected bool
+	}
 	if json.NewDecoder(r.Body).Decode(&payload) != nil {
 		return // the caller was killed before it had sent the whole request
 	}
@@ -90,7 +94,7 @@ func (e *endpoint) serve(w http.ResponseWriter, r *http.Request) {
 	}
 	c := &call{
 		id: r.Header.Get("Jetbox-Message-Id"), subject: r.Header.Get("Jetbox-Subject"), key: r.Header.Get("Jetbox-Key"),
-		name: payload.Name, process: r.PathValue("process"), attempt: attempt, cursor: r.Header.Get("Jetbox-Cursor"),
+		name: payload.Name, corrected: payload.Corrected, process: r.PathValue("process"), attempt: attempt, cursor: r.Header.Get("Jetbox-Cursor"),
 	}
 	result := e.begin(c)
 	if behavior(r.PathValue("behavior")) == undecodable {

@@ -16,6 +16,8 @@ type handler struct {
 	later    bool          // a job waits for an answer
 	queue    string
 	settings string // further keys, in YAML
+
+	inTransaction bool // the handler has "answers: in_transaction"
 }
 
 // kind is a kind of handler.
@@ -72,6 +74,8 @@ func (h handler) yaml(in *installation, process string) string {
 	}
 	if h.later {
 		keys = append(keys, "answers: later")
+	} else if h.inTransaction {
+		keys = append(keys, "answers: in_transaction")
 	}
 	if h.queue != "" {
 		keys = append(keys, "queue: "+h.queue)

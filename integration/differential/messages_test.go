@@ -35,6 +35,7 @@ type messages struct {
 	debounce  time.Duration
 	longest   time.Duration // the longest wait of a debounced message
 	delay     time.Duration
+	moved     bool          // the messages are scheduled for next month, and then moved to their delay
 	spacing   time.Duration // added to the delay for each message
 	age       time.Duration // how far the timestamps in the message IDs are backdated
 	padding   int           // bytes added to each payload
@@ -93,6 +94,7 @@ FROM member`
 	scheduleSQL = sendSQL + `
 INSERT INTO jetbox.scheduled (message_id, run_at, ` + columnsSQL + `)
 SELECT id, now() + @delay::interval + i * @spacing::interval, ` + columnsSQL + ` FROM message ORDER BY i`
+	moveSQL   = `SELECT jetbox.reschedule(id, now() + $2::interval) FROM (` + idsSQL + `) m`
 	eventsSQL = sendSQL + `
 SELECT id::text, coalesce(key, ''), payload::text FROM message ORDER BY i`
 	// everySQL creates a schedule that fires only on leap days. The test makes it due manually, so it runs exactly once.
@@ -115,6 +117,9 @@ func send(m messages) action {
 			return inOrder(execute(everySQL, prefix, subject), execute(dueSQL))(ctx, in)
 		case m.batch:
 			return in.exec(ctx, batchSQL, args)
+		case m.moved:
+			args["delay"] = 30 * 24 * time.Hour
+			return inOrder(execute(scheduleSQL, args), execute(moveSQL, prefix, m.delay))(ctx, in)
 		case m.delay > 0 || m.spacing > 0:
 			return in.exec(ctx, scheduleSQL, args)
 		}

@@ -58,7 +58,22 @@ func generate(seed uint64) script {
 			}
 		}
 	}
+	g.addVariants(s)
 	return s
+}
+
+// addVariants makes some handlers use "answers: in_transaction", moves some jobs, and corrects the payloads of some dead letters.
+func (g *generator) addVariants(s script) {
+	for n, i := range s {
+		switch {
+		case i.verb() == declare && kind(i.text("via")) != viaSQL && !i.has("later") && g.chance(40):
+			s[n] += " in-transaction=true"
+		case i.verb() == sendJobs && i.has("delay") && !i.has("age") && !i.has("periodic") && g.chance(70):
+			s[n] += " moved=true"
+		case i.verb() == redrive && g.chance(70):
+			s[n] += " corrected=true"
+		}
+	}
 }
 
 // withJobs sends some jobs just before one of an activity's instructions, so that the activity affects them.

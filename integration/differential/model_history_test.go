@@ -44,6 +44,8 @@ type job struct {
 	forgotten bool // it is older than the inbox's retention, and Postgres has not held it since
 	outlived  bool // it was unfinished or a dead letter when the inbox's retention expired
 
+	correctedAt time.Time // when its payload was last corrected, or zero
+
 	seen    []sighting
 	runs    []run // the calls of a SQL handler are visible only if they were committed
 	answers []answer

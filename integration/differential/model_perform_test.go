@@ -99,6 +99,11 @@ func (p *performance) act(ctx context.Context, i instruction, e *event) error {
 	case passDays:
 		return p.passDays(ctx)
 	}
+	if i.has("corrected") {
+		if err := p.correct(ctx, e.filter); err != nil {
+			return err
+		}
+	}
 	args, err := p.commandLine(*e)
 	if err != nil {
 		return err
@@ -111,6 +116,18 @@ func (p *performance) act(ctx context.Context, i instruction, e *event) error {
 		return p.resumeQueues(ctx)
 	}
 	return err
+}
+
+// correct redrives up to three of the selected dead letters with a corrected payload.
+func (p *performance) correct(ctx context.Context, f filter) error {
+	jobs := where(p.jobs, func(j *job) bool { return f.selects(j) && j.ending() == dead && !j.forgotten && !j.messages.uniqueKey })
+	for _, j := range jobs[:min(len(jobs), 3)] {
+		j.correctedAt = time.Now()
+		if err := p.run(ctx, "dead", "redrive", j.id, "--new-payload", fmt.Sprintf(`{"name": %q, "corrected": true}`, j.name)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // resumeQueues resumes the queues that were created during a pause of the default queue, and have inherited that pause.
@@ -169,7 +186,7 @@ func (p *performance) send(ctx context.Context, i instruction) error {
 	m := messages{
 		label: i.text("name"), subject: i.text("subject"), count: i.number("count"), want: anyEnd, batch: i.has("batch"), uniqueKey: i.has("unique"),
 		periodic: i.has("periodic"), delay: i.duration("delay"), debounce: i.duration("debounce"), longest: i.duration("longest"),
-		age: i.duration("age"), padding: i.number("padding"), keyNames: strings.FieldsFunc(i.text("keys"), func(r rune) bool { return r == ',' }),
+		moved: i.has("moved"), age: i.duration("age"), padding: i.number("padding"), keyNames: strings.FieldsFunc(i.text("keys"), func(r rune) bool { return r == ',' }),
 	}
 	if m.periodic {
 		m = messages{label: m.label, subject: m.subject, periodic: true}

@@ -29,7 +29,7 @@ const goProgram = "go"
 // goHandler is the description of a handler that the test passes to the program.
 type goHandler struct {
 	Subject, Function, URL, UndecodableURL, Queue string
-	Later, Steps, Cursor, Batches                 bool
+	Later, Steps, Cursor, Batches, InTransaction  bool
 }
 
 // programArguments returns the arguments for a program with the current handlers.
@@ -37,6 +37,7 @@ func (in *installation) programArguments(process, dir string) ([]string, error) 
 	var handlers []goHandler
 	for _, h := range in.config.handlers {
 		g := goHandler{Subject: fullSubject(h.subject), Queue: h.queue, Later: h.later, Steps: h.settings != "", Cursor: h.does == savesCursor, Batches: h.does == batches}
+		g.InTransaction = h.inTransaction
 		g.UndecodableURL = "http://" + in.endpointAddress + handler{via: viaHTTP, does: undecodable}.path(process)
 		if g.URL = "http://" + in.endpointAddress + h.path(process); h.via == viaSQL {
 			g.Function = sqlFunctions[cmp.Or(h.does, succeeds)]
@@ -99,6 +100,9 @@ func (g goHandler) build(db *pgxpool.Pool) (h inbox.Handler) {
 	}
 	if g.Steps {
 		h = h.Then(thenSubject).OnDeclined(onDeclinedSubject).OnDead(onDeadSubject)
+	}
+	if g.InTransaction {
+		h = h.AnswersInTransaction()
 	}
 	if g.Later {
 		h = h.Limit(inbox.Limits{AnswerWithin: time.Hour})

@@ -61,6 +61,11 @@ func endsOnceAndFinally(h *history, report reporter) {
 				report("an ending is not final", j, was.status, "became", is.status)
 			}
 		}
+		if runs := where(j.runs, func(r run) bool { return r.began.After(j.correctedAt) }); !j.correctedAt.IsZero() && j.handler.via != viaSQL && len(runs) > 0 {
+			if slices.ContainsFunc(runs, func(r run) bool { return !r.corrected }) || runs[0].cursor != "" && !h.happened(span{j.sent, runs[0].from}, nil, kill) {
+				report("a corrected job runs with its old payload or cursor", j)
+			}
+		}
 		if what := wrongEnding(h, j); what != "" {
 			report(what, j)
 		} else if what := wrongNextStep(h, j); what != "" {

@@ -35,6 +35,9 @@ const goHandlerUnderRules = "handler subject=a via=sql does=succeeds; start go=t
 var modelScripts = map[string]string{
 	"jobs that outlive the retention": "handler subject=a via=http; handler subject=b via=sql; endpoint subject=a is=rejected; pause subject=b; " +
 		"send name=g1 subject=a count=3 age=240h; send name=g2 subject=b count=3 keys=x age=240h; wait seconds=3; days-pass; endpoint subject=a; redrive; resume subject=b",
+	"moved and corrected jobs": "handler subject=a via=command does=saves-cursor; handler subject=b via=http does=answers in-transaction=true; " +
+		"endpoint subject=a is=rejected; send name=g1 subject=a count=3 delay=1s moved=true; send name=g2 subject=b count=20 delay=1s moved=true; " +
+		"wait seconds=5; endpoint subject=a; pause subject=a; redrive corrected=true; stop; start empty-directory=true; resume subject=a",
 	"a unique job behind its key": "handler subject=a via=http; send name=g1 subject=a count=12 keys=x; wait seconds=1; " +
 		"send name=g2 subject=a count=1 keys=x unique=true; wait seconds=2; send name=g3 subject=a count=1 keys=x unique=true",
 	"a consumer pause with a prefetched key": "handler subject=a via=http; send name=g1 subject=a count=12 keys=x; wait seconds=1; " +
@@ -259,6 +262,7 @@ func (p *performance) install(ctx context.Context, s script) error {
 	for _, i := range s.with(declare) {
 		p.handlers = append(p.handlers, handler{
 			subject: i.text("subject"), via: kind(i.text("via")), does: behavior(i.text("does")), takes: i.duration("takes"), later: i.has("later"), queue: i.text("queue"),
+			inTransaction: i.has("in-transaction"),
 		})
 	}
 	for _, subject := range stepSubjects {
