@@ -47,7 +47,7 @@ def npm_pack(directory: Path, manifest: dict[str, Any], out: Path) -> None:
 
 def pack_node(binaries: dict[str, Path], version: str, work: Path, out: Path) -> None:
     main = work / "node"
-    shutil.copytree(ROOT / "packages/node", main, ignore=shutil.ignore_patterns("node_modules", "dist"))
+    shutil.copytree(ROOT / "packages/node", main, ignore=shutil.ignore_patterns("node_modules", "dist", "test"))
     subprocess.run(["npm", "ci", "--prefer-offline", "--no-audit", "--no-fund"], cwd=main, check=True)
     subprocess.run(["npm", "run", "--silent", "build"], cwd=main, check=True)
     manifest = json.loads((main / "package.json").read_text()) | {"version": version, "optionalDependencies": {}}
@@ -70,6 +70,7 @@ def pack_wheel(platform: str, binary: Path, version: str, out: Path) -> None:
     project = tomllib.loads((source / "pyproject.toml").read_text())["project"]
     version = version.replace("-alpha.", "a").replace("-beta.", "b").replace("-rc.", "rc")
     tags, info = PLATFORMS[platform][1], f"jetbox-{version}.dist-info"
+    extras = project.get("optional-dependencies", {})
     metadata = [
         "Metadata-Version: 2.4",
         "Name: jetbox",
@@ -78,6 +79,8 @@ def pack_wheel(platform: str, binary: Path, version: str, out: Path) -> None:
         f"License-Expression: {project['license']}",
         "License-File: LICENSE",
         f"Requires-Python: {project['requires-python']}",
+        *(f"Provides-Extra: {extra}" for extra in extras),
+        *(f'Requires-Dist: {need}; extra == "{extra}"' for extra, needs in extras.items() for need in needs),
         *(f"Project-URL: {name}, {url}" for name, url in project["urls"].items()),
         "Description-Content-Type: text/markdown",
         "",
