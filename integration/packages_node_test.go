@@ -1,6 +1,7 @@
 package integration_test
 
 import (
+	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
@@ -8,36 +9,97 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// buildNodePackage compiles a copy of packages/node and its test application, and returns the copy's directory.
-func buildNodePackage(t *testing.T) string {
+// nodeAdapters are the libraries in packages/node/test/adapters.ts.
+var nodeAdapters = []string{"pg", "drizzle", "drizzle-postgres3", "drizzle-postgres4", "kysely", "knex", "typeorm", "sequelize", "prisma7", "prisma6"}
+
+// buildNodeTests runs packages/node/test/build in a copy of the package, and returns the directory of the test programs.
+// To save that time, run the script yourself and set TEST_NODE_BUILT to its directory.
+func buildNodeTests(t *testing.T) string {
 	t.Helper()
+	if dir := os.Getenv("TEST_NODE_BUILT"); dir != "" {
+		return dir
+	}
 	if _, err := exec.LookPath("npm"); err != nil {
 		without(t, "this machine lacks what packages/node needs: %v", err)
 	}
 	dir := t.TempDir()
-	mustExecute(t, "../packages/node", nil, "cp", "-R", "package.json", "package-lock.json", "tsconfig.json", "src", "test", dir)
-	mustExecute(t, dir, nil, "npm", "ci", "--prefer-offline", "--no-audit", "--no-fund")
-	mustExecute(t, dir, nil, "npx", "tsc")
-	mustExecute(t, dir, nil, "npx", "tsc", "-p", "test")
-	return dir
+	mustExecute(t, "../packages/node", nil, "sh", "-c", `tar -c --exclude node_modules --exclude generated --exclude dist . | tar -x -C "$1"`, "-", dir)
+	mustExecute(t, dir, nil, "sh", "test/build")
+	return filepath.Join(dir, "test")
 }
 
-func nodeApplication(dir, adapter string) application {
-	shop := filepath.Join(dir, "test", "dist", "shop.js")
-	return application{work: []string{"node", shop, adapter, "work"}, enqueue: []string{"node", shop, adapter, "enqueue"}, prefix: "jobs."}
+func nodeApplication(dir, program, adapter string) application {
+	path := filepath.Join(dir, "dist", program+".js")
+	return application{work: []string{"node", path, adapter, "work"}, enqueue: []string{"node", path, adapter, "enqueue"}, prefix: "jobs."}
 }
 
 func TestNodePackage(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
-	dir := buildNodePackage(t)
-	check(t, "drizzle", nodeApplication(dir, "drizzle"), adapterClaims, packageClaims)
-	check(t, "pg", nodeApplication(dir, "pg"), adapterClaims, claims{
+	dir := buildNodeTests(t)
+	for _, adapter := range nodeAdapters {
+		check(t, adapter, nodeApplication(dir, "transactions", adapter), claims{
+			"FollowsTheRulesAboutTransactions": func(d *deployment) { d.followsTheRulesAboutTransactions() },
+		})
+	}
+	check(t, "drizzle", nodeApplication(dir, "shop", "drizzle"), adapterClaims, packageClaims)
+	check(t, "kysely", nodeApplication(dir, "shop", "kysely"), adapterClaims)
+	check(t, "own", nodeApplication(dir, "shop", "own"), adapterClaims)
+	check(t, "pg", nodeApplication(dir, "shop", "pg"), adapterClaims, claims{
 		"CommitsABacklogOnceUnlessItIsCancelled": (*deployment).commitsABacklogOnceUnlessItIsCancelled,
-		"FailsAJobThatEndsItsOwnTransaction": func(d *deployment) {
-			d.failsJobs(map[string]string{"COMMIT": "ran COMMIT or ROLLBACK", "ROLLBACK": "ran COMMIT or ROLLBACK", "swallow": "caught a SQL error"})
-			d.await("COMMIT", `SELECT string_agg(step, ' ') FROM effect`)
-		},
+		"ExitsAtTheSecondCtrlC":                  (*deployment).abandonsAHungNodeJobAtTheSecondCtrlC,
 	})
-	check(t, "kysely", nodeApplication(dir, "kysely"), adapterClaims)
+	check(t, "prisma7", nodeApplication(dir, "features", "prisma7"), claims{"OffersEveryFeature": (*deployment).offersEveryFeature})
+
+	programs := claims{
+		"LoadsInJestWithNestJS": func(d *deployment) {
+			d.inNodeProject(dir, `cp "$1"/dist/*.cjs . && echo {} >package.json && node_modules/.bin/jest`)
+		},
+		"RunsTheProgramsOfTheLastRelease": func(d *deployment) { d.runsTheReleasedNodePrograms(dir) },
+	}
+	files, err := filepath.Glob(dir + "/dist/*.test.js")
+	if err != nil || len(files) == 0 {
+		t.Fatalf("found the tests %q: %v", files, err)
+	}
+	for _, file := range files {
+		programs[filepath.Base(file)] = func(d *deployment) {
+			mustExecute(d.t, d.dir, d.env, "node", "--test", "--test-timeout=300000", "--test-reporter=spec", file)
+		}
+	}
+	check(t, "programs", application{}, programs)
+}
+
+// inNodeProject runs a script in a project that has the libraries of the test programs, whose directory is $1.
+func (d *deployment) inNodeProject(dir, script string) {
+	d.t.Helper()
+	mustExecute(d.t, d.dir, d.env, "sh", "-ec", `ln -s "$1/node_modules" .; `+script, "-", dir)
+}
+
+func (d *deployment) runsTheReleasedNodePrograms(dir string) {
+	if err := os.CopyFS(d.dir, os.DirFS("released/node")); err != nil {
+		d.t.Fatal(err)
+	}
+	d.exec(`CREATE TABLE orders (id serial PRIMARY KEY, email text NOT NULL, paid int NOT NULL DEFAULT 0)`)
+	d.inNodeProject(dir, `echo '{"type": "module"}' >package.json
+		"$1/../node_modules/.bin/tsc" --strict --module nodenext --skipLibCheck --types node *.ts
+		node --test jobs.test.js
+		node order.js`)
+	worker := d.replica("worker", "node", d.dir+"/worker.js")
+	testenv.Eventually(d.t, "the receipt", func() bool { return d.logged(worker, "sending a receipt to ada@example.com") == 1 })
+	d.await("1", `SELECT sum(paid) FROM orders`)
+}
+
+func (d *deployment) abandonsAHungNodeJobAtTheSecondCtrlC() {
+	d.env = append(d.env, "SHUTDOWN_TIMEOUT=1h")
+	worker := d.replica("worker")
+	id := d.send("act", `{"action": "hang", "n": 1}`)
+	testenv.Eventually(d.t, "the job to start", func() bool { return d.logged(worker, "hanging: "+id) > 0 })
+	testenv.Eventually(d.t, "the worker to exit", func() bool { return hasEnded(worker) || worker.Signal(os.Interrupt) != nil })
+	if <-worker.Ended(); worker.Err() == nil {
+		d.t.Error("the worker has exited successfully, although it has abandoned a job")
+	}
+	d.cli("cancel", id)
+	d.launch(worker)
+	d.send("act", `{"action": "ok", "n": 2}`)
+	d.await("ok", `SELECT string_agg(step, ' ') FROM effect`)
 }

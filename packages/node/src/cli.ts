@@ -1,6 +1,6 @@
 #!/usr/bin/env node
 import { spawn } from 'node:child_process'
-import { binary, cannotStart } from './daemon.js'
+import { binary, cannotStart, command } from './daemon.js'
 
 function fail(error: Error): void {
   console.error(`jetbox: ${error.message}`)
@@ -8,7 +8,7 @@ function fail(error: Error): void {
 }
 
 try {
-  const child = spawn(binary(), process.argv.slice(2), { stdio: 'inherit' })
+  const child = spawn(binary(), process.argv.slice(2), { stdio: 'inherit', env: { ...command, ...process.env } })
   for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => child.kill(signal))
   child.on('error', error => fail(cannotStart(error)))
   child.on('exit', code => process.exit(code ?? 1))

@@ -1,4 +1,5 @@
-import type { Definition } from './job.js'
+import type { Definition, Rule } from './job.js'
+import { JetboxError } from './outcomes.js'
 
 type Section = Record<string, unknown>
 
@@ -9,19 +10,29 @@ export interface Config extends Section {
   worker?: Section & { handlers?: Section[] }
 }
 
-interface Settings {
-  concurrency?: number | Record<string, number>
-  config?: Config
+/** Returns the concurrency of each queue. Only the queues in `selection` share the total, or all if it is empty. */
+export function divide<Tx>(
+  jobs: Definition<Tx>[],
+  concurrency: number | Record<string, number> | undefined,
+  poolSize: number,
+  selection: string[],
+): Record<string, number> {
+  const queues = [...new Set(jobs.map(job => job.options.queue ?? 'default'))]
+  const running = selection.length > 0 ? new Set(selection).size : queues.length
+  // Two connections stay free for handlers that also use the pool outside their transaction.
+  const total = typeof concurrency === 'number' ? concurrency : poolSize - 2
+  const share = Math.max(1, Math.floor(total / Math.max(1, running)))
+  const chosen = typeof concurrency === 'object' ? concurrency : {}
+  return Object.fromEntries(['default', ...queues].map(queue => [queue, chosen[queue] ?? share]))
 }
 
 /** Translates the jobs to the daemon's configuration, and adds them to the user's. The daemon validates it. */
-export function configure<Tx>(jobs: Definition<Tx>[], { concurrency, config }: Settings, pool: number): Config {
-  const queues = new Set(jobs.map(job => job.options.queue ?? 'default'))
-  // Two connections stay free for handlers that also use the pool outside their transaction.
-  const total = typeof concurrency === 'number' ? concurrency : pool - 2
-  const calls = (queue: string): number =>
-    (typeof concurrency === 'object' ? concurrency[queue] : undefined) ?? Math.max(1, Math.floor(total / queues.size))
-
+export function configure<Tx>(
+  jobs: Definition<Tx>[],
+  groups: Record<string, Rule>,
+  calls: Record<string, number>,
+  config: Config | undefined,
+): Config {
   const handlers = jobs.map(({ subject, options, transactional }) => ({
     subject,
     answers: transactional ? 'in_transaction' : undefined,
@@ -29,35 +40,77 @@ export function configure<Tx>(jobs: Definition<Tx>[], { concurrency, config }: S
     timeout: options.timeout,
     give_up_after: options.giveUpAfter ?? '1d',
     max_attempts: options.maxAttempts,
+    retry_delay: options.retryDelay,
+    max_retry_delay: options.maxRetryDelay,
     // biome-ignore lint/suspicious/noThenProperty: this is a key of jetbox.yaml
     then: options.next?.subject,
     on_declined: options.onDeclined?.subject,
     on_dead: options.onDead?.subject,
   }))
-  const subjects = jobs
-    .filter(({ options }) => options.ordered || options.limit)
-    .map(({ subject, options: { ordered, limit } }) => ({
-      subject,
-      ordered,
-      at_once: limit?.atOnce,
-      at_once_per_key: limit?.atOncePerKey,
-      per_second: limit?.perSecond,
-      per_second_per_key: limit?.perSecondPerKey,
-    }))
   const schedules = jobs
     .filter(({ options }) => options.cron !== undefined)
     .map(({ name, subject, options }) => ({ name, subject, cron: options.cron, time_zone: options.timeZone }))
-  const named = [...queues].filter(queue => queue !== 'default')
+  const named = Object.keys(calls).filter(queue => queue !== 'default')
 
   return {
     ...config,
-    subjects: [...subjects, ...(config?.subjects ?? [])],
+    subjects: [...rules(jobs, groups), ...(config?.subjects ?? [])],
     schedules: [...schedules, ...(config?.schedules ?? [])],
     worker: {
-      calls: calls('default'),
-      queues: Object.fromEntries(named.map(queue => [queue, { calls: calls(queue) }])),
+      calls: calls.default,
+      queues: Object.fromEntries(named.map(queue => [queue, { calls: calls[queue] }])),
       ...config?.worker,
       handlers: [...handlers, ...(config?.worker?.handlers ?? [])],
     },
   }
+}
+
+const hasRule = ({ ordered, skipDead, fair, limit }: Rule): boolean => Boolean(ordered || skipDead || fair || limit)
+
+function rules<Tx>(jobs: Definition<Tx>[], groups: Record<string, Rule>): Section[] {
+  const own = jobs.filter(job => hasRule(job.options))
+  for (const group of Object.keys(groups)) {
+    const isMember = (name: string): boolean => name.startsWith(`${group}.`)
+    if (!jobs.some(job => isMember(job.name))) {
+      throw new JetboxError(`the group ${group} has no jobs: give them names that start with "${group}."`)
+    }
+    // Only the most specific rule applies, so this member would silently leave the group's order.
+    const conflict = [...own.map(job => job.name), ...Object.keys(groups)].find(isMember)
+    if (conflict) {
+      throw new JetboxError(
+        `${conflict} belongs to the group ${group}: set ordered, skipDead, fair and limit only on that group`,
+      )
+    }
+  }
+  return [
+    ...own.map(job => rule(job.subject, job.options)),
+    ...Object.entries(groups).map(([group, options]) => rule(`jobs.${group}.>`, options)),
+  ]
+}
+
+const rule = (subject: string, { ordered, skipDead, fair, limit }: Rule): Section => ({
+  subject,
+  ordered,
+  skip_dead: skipDead,
+  fair,
+  at_once: limit?.atOnce,
+  at_once_per_key: limit?.atOncePerKey,
+  per_second: limit?.perSecond,
+  per_second_per_key: limit?.perSecondPerKey,
+})
+
+const optionKeys =
+  /(?<![\w."-])(give_up_after|max_attempts|(max_)?retry_delay|on_declined|on_dead|skip_dead|time_zone|(at_once|per_second)(_per_key)?|then(?=:)|calls(?=:))\b/g
+const renamed: Record<string, string> = Object.fromEntries([
+  ['then', 'next'],
+  ['calls', 'concurrency'],
+])
+
+/** Replaces the keys of jetbox.yaml in one of the daemon's errors with the options, unless the user's config has them. */
+export function withOptionNames(message: string, config: Config = {}): string {
+  if (message.includes('unknown key')) return message // only config can have one, and the error lists its valid keys
+  return message.replace(optionKeys, key => {
+    if (JSON.stringify(config).includes(`"${key}":`)) return key
+    return renamed[key] ?? key.replace(/_(.)/g, (_, letter) => letter.toUpperCase())
+  })
 }

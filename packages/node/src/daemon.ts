@@ -1,7 +1,7 @@
 import { spawn } from 'node:child_process'
-import { createRequire } from 'node:module'
 import type { Readable } from 'node:stream'
 import { JetboxError } from './outcomes.js'
+import { resolve as resolveModule } from './resolve.cjs'
 
 /** `console` has these methods, and so do most logging libraries. */
 export interface Logger {
@@ -11,12 +11,15 @@ export interface Logger {
   error(message: string): void
 }
 
+/** How the binary names itself in its advice. */
+export const command = { JETBOX_COMMAND: 'npx jetbox' }
+
 /** Returns the path of the jetbox binary. */
 export function binary(): string {
   if (process.env.JETBOX_BINARY) return process.env.JETBOX_BINARY
   const name = `jetbox-${process.platform}-${process.arch}`
   try {
-    return createRequire(import.meta.url).resolve(`${name}/jetbox${process.platform === 'win32' ? '.exe' : ''}`)
+    return resolveModule(`${name}/jetbox${process.platform === 'win32' ? '.exe' : ''}`)
   } catch (cause) {
     const fix = 'run `npm install --include=optional` on this platform, or set JETBOX_BINARY to the path of the binary'
     throw new JetboxError(`the jetbox binary is missing, because ${name} is not installed: ${fix}`, { cause })
@@ -37,7 +40,9 @@ export interface Daemon {
 
 /** Starts the binary, and passes its log to logger and each line of its output to receive. */
 export function start(args: string[], env: NodeJS.ProcessEnv, logger: Logger, receive: (line: string) => void): Daemon {
-  const child = spawn(binary(), args, { env: { ...process.env, LOG_LEVEL: 'info', ...env, LOG_FORMAT: 'json' } })
+  const child = spawn(binary(), args, {
+    env: { ...command, ...process.env, LOG_LEVEL: 'info', ...env, LOG_FORMAT: 'json' },
+  })
   const fatal: string[] = []
   readLines(child.stdout, receive)
   readLines(child.stderr, line => {

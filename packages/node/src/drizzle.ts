@@ -1,5 +1,8 @@
 import { type SQL, sql } from 'drizzle-orm'
 import type { Database, Pool, Row } from './database.js'
+import { adapter, type Driver } from './driver.js'
+import { borrowed, type ClientOrPool, isClient } from './guard.js'
+import { fromPostgresJs, guardPostgresJs, isPostgresJs } from './postgres-js.js'
 
 /** A Drizzle database or transaction. */
 export interface Executor {
@@ -11,15 +14,39 @@ interface Drizzle<Tx> extends Executor {
   transaction<Result>(work: (tx: Tx) => Promise<Result>, config: { isolationLevel: 'read committed' }): Promise<Result>
 }
 
+const config = { isolationLevel: 'read committed' } as const
+
 /** The adapter for Drizzle. Handlers receive a Drizzle transaction. */
 export function drizzle<Tx extends Executor>(db: Drizzle<Tx>): Database<Tx, Executor> {
-  return {
-    pool: db.$client && 'idleCount' in db.$client ? (db.$client as unknown as Pool) : undefined,
+  const driver: Driver<Tx, Executor> = {
+    root: db,
     async query(executor, text, params) {
       const parts = text.split(/\$\d+/).map((part, i) => (i ? sql`${params[i - 1]}${sql.raw(part)}` : sql.raw(part)))
       const result = (await executor.execute(sql.join(parts))) as Row[] | { rows: Row[] }
       return Array.isArray(result) ? result : result.rows // the shape depends on the driver
     },
-    transaction: work => db.transaction(work, { isolationLevel: 'read committed' }),
+    transaction: work => db.transaction(work, config),
   }
+  // Drizzle has no public way to choose a transaction's client. A copy of its session keeps the schema, logger and cache.
+  const { session, $client: source } = db as Drizzle<Tx> & { session?: { client?: object } }
+  if (!source || session?.client !== source) return adapter(driver)
+  const on = (client: object): Drizzle<Tx> => Object.create(session, { client: { value: client } })
+
+  if (isPostgresJs(source)) {
+    return adapter({
+      ...driver,
+      revokesTx: true,
+      describeSource: async () => fromPostgresJs(source),
+      transaction: work => on(guardPostgresJs(source)).transaction(work, config),
+    })
+  }
+  if (!('idleCount' in source || isClient(source))) return adapter(driver)
+  const pool = source as object as Pool & ClientOrPool
+  return adapter({
+    ...driver,
+    pool,
+    revokesTx: true,
+    confirmsCommit: true,
+    transaction: work => borrowed(pool, client => on(client).transaction(work, config)),
+  })
 }

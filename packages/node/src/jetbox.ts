@@ -1,20 +1,26 @@
-import { type Config, configure } from './config.js'
-import { type Logger, start } from './daemon.js'
-import { type Database, surviveDisconnects } from './database.js'
-import { type Definition, Job, type JobContext, type JobOptions, type TransactionContext } from './job.js'
+import type { Config } from './config.js'
+import type { Logger } from './daemon.js'
+import { type Database, query } from './database.js'
+import { type Definition, Job, type JobContext, type JobOptions, type Rule, type TransactionContext } from './job.js'
+import { migrate, work } from './launch.js'
+import type { Middleware } from './middleware.js'
 import { type Declined, JetboxError } from './outcomes.js'
+import { type PreparedJob, Producer } from './producer.js'
+import type { Schema } from './schema.js'
+import { type JobStatus, status, type WaitOptions, waitFor } from './status.js'
 import { type EnqueuedJob, TestRunner } from './testing.js'
-import { Worker } from './worker.js'
 
 export type { Logger }
 
 export interface JetboxOptions<Tx extends Db, Db> {
-  /** An adapter from jetbox/pg, jetbox/drizzle or jetbox/kysely. */
+  /** An adapter, for example from jetbox/pg or jetbox/prisma. */
   db: Database<Tx, Db>
-  /** The daemon's connection to Postgres. The default is the pool's connection string, or else DATABASE_URL. */
+  /** The daemon's connection to Postgres. By default, it connects as the pool does. */
   url?: string
   /** Concurrent jobs in this process, in total or by queue. By default, the queues share the pool's size minus two. */
   concurrency?: number | Record<string, number>
+  /** Rules that several kinds of job share. The group `order` has all jobs whose names start with `order.`. */
+  groups?: Record<string, Rule>
   /** The address of the dashboard, health checks and metrics, such as '127.0.0.1:8080'. The default is a free port. */
   dashboard?: string
   /** Receives the daemon's log. The default is `console`. */
@@ -39,28 +45,43 @@ type Arguments<Payload, Context, Result, Refusal> =
 /** An application's jobs. Creating it and defining jobs does no I/O, so web processes can import it. */
 export class Jetbox<Tx extends Db, Db = Tx> {
   private readonly jobs = new Map<string, Definition<Tx>>()
+  private readonly middleware: Middleware<Tx>[] = []
+  private readonly producer: Producer<Db>
   private readonly tests: TestRunner<Tx, Db>
-  private readonly logger: Logger
-  private worker: Worker<Tx> | undefined
+  private worker: { stopping: AbortController; exited: Promise<void> } | undefined
 
   constructor(private readonly options: JetboxOptions<Tx, Db>) {
-    this.tests = new TestRunner(options.db, this.jobs)
-    this.logger = options.logger ?? console
+    this.producer = new Producer(options.db, this.middleware)
+    this.tests = new TestRunner(options.db, this.jobs, this.middleware)
   }
 
+  /** Like the other form, with a schema that is checked by `enqueue`, and parses the payload for the handler. */
+  job<Input, Payload, Result, Refusal = never>(
+    name: string,
+    options: JobOptions<Result, Refusal> & { schema: Schema<Input, Payload> },
+    handler: Handler<Payload, JobContext, Result, Refusal>,
+  ): Job<Input, Db>
   /** Defines a job that runs at least once, outside of any transaction. */
   job<Payload, Result, Refusal = never>(
     name: string,
     ...args: Arguments<Payload, JobContext, Result, Refusal>
-  ): Job<Payload, Db> {
+  ): Job<Payload, Db>
+  job(name: string, ...args: unknown[]): Job<unknown, Db> {
     return this.define(name, false, args)
   }
 
+  /** Like the other form, with a schema that is checked by `enqueue`, and parses the payload for the handler. */
+  transactional<Input, Payload, Result, Refusal = never>(
+    name: string,
+    options: JobOptions<Result, Refusal> & { schema: Schema<Input, Payload> },
+    handler: Handler<Payload, TransactionContext<Tx>, Result, Refusal>,
+  ): Job<Input, Db>
   /** Defines a job whose changes in `context.tx` are committed exactly once. */
   transactional<Payload, Result, Refusal = never>(
     name: string,
     ...args: Arguments<Payload, TransactionContext<Tx>, Result, Refusal>
-  ): Job<Payload, Db> {
+  ): Job<Payload, Db>
+  transactional(name: string, ...args: unknown[]): Job<unknown, Db> {
     return this.define(name, true, args)
   }
 
@@ -72,39 +93,76 @@ export class Jetbox<Tx extends Db, Db = Tx> {
     if (this.jobs.has(subject)) throw new JetboxError(`the job ${name} is defined twice: rename one of them`)
     if (this.worker) throw new JetboxError(`the job ${name} was defined after run() was called: define it earlier`)
     const [options, handler] = args.length === 1 ? [{}, ...args] : args
-    this.jobs.set(subject, { name, subject, transactional, options, handler } as Definition<Tx>)
-    return new Job(subject, this.options.db)
+    const definition = { name, subject, transactional, options, handler } as Definition<Tx>
+    this.jobs.set(subject, definition)
+    return new Job(definition, this.producer)
+  }
+
+  /** Adds middleware around enqueueing and running. The first one is the outermost. */
+  use(middleware: Middleware<Tx>): void {
+    this.middleware.push(middleware)
+  }
+
+  /** Enqueues jobs of any kinds in one statement, and returns their IDs in order. If one is invalid, none is enqueued. */
+  enqueueMany(tx: Db, jobs: readonly PreparedJob[]): Promise<string[]> {
+    return this.producer.enqueue(tx, jobs)
+  }
+
+  /** Returns a job's state, progress, result and errors. It needs the role jetbox_api. */
+  status<Result = unknown>(db: Db, id: string): Promise<JobStatus<Result>> {
+    return status(this.options.db, db, id)
+  }
+
+  /** Returns a job's status once it has ended in any way, or rejects with a TimeoutError. Commit the job first. */
+  waitFor<Result = unknown>(db: Db, id: string, options: WaitOptions): Promise<JobStatus<Result>> {
+    return waitFor(current => this.status<Result>(db, current), id, options)
+  }
+
+  /** Cancels a job if tx commits. It returns false if the job has already ended or is unknown. */
+  cancel(tx: Db, id: string): Promise<boolean> {
+    return this.change(tx, 'SELECT jetbox.cancel($1::text::uuid)::text AS changed', [id])
+  }
+
+  /** Moves a job that was enqueued with `runAt`. It returns false if the job is no longer scheduled. */
+  async reschedule(tx: Db, id: string, runAt: Date): Promise<boolean> {
+    const sql = 'SELECT jetbox.reschedule($1::text::uuid, $2::text::timestamptz)::text AS changed'
+    return this.change(tx, sql, [id, runAt.toISOString()])
+  }
+
+  /** Removes a schedule that `Job.schedule` has created. It returns false if there is none with this name. */
+  unschedule(tx: Db, name: string): Promise<boolean> {
+    const sql = `WITH removed AS (DELETE FROM jetbox.repeat WHERE name = $1::text RETURNING 1) SELECT 'true' AS changed FROM removed`
+    return this.change(tx, sql, [name])
+  }
+
+  private async change(tx: Db, sql: string, params: string[]): Promise<boolean> {
+    const [row] = await query<Db>(this.options.db, tx, sql, params)
+    this.tests.changes++
+    return row?.changed === 'true'
   }
 
   /** Installs or upgrades the schema. `run` also does this, if its database user is allowed to. */
-  async migrate(): Promise<void> {
-    await start(['migrate', 'up'], this.environment(), this.logger, line => this.logger.info(line)).exited
+  migrate(): Promise<void> {
+    return migrate(this.options)
   }
 
   /**
-   * Runs jobs until SIGINT, SIGTERM or `stop`, and then waits for those that are running. It rejects if the daemon
-   * cannot start or dies.
+   * Runs jobs until SIGINT, SIGTERM or `stop`, and then waits for those that are running. A second SIGINT ends the
+   * process immediately. It rejects if the daemon cannot start or dies.
    */
   async run(): Promise<void> {
     if (this.worker) throw new JetboxError('run() has already been called: to run more jobs at once, set concurrency')
-    const { db, onError = () => {} } = this.options
-    const stop = (): void => this.worker?.stop()
-    const config = configure([...this.jobs.values()], this.options, db.pool?.options.max ?? 10)
-    const { jobs, logger } = this
-    this.worker = new Worker<Tx>({ jobs, database: db, config, env: this.environment(), logger, onError })
-    if (db.pool) surviveDisconnects(db.pool, message => logger.warn(`jetbox: ${message}`))
-    process.on('SIGINT', stop).on('SIGTERM', stop)
-    try {
-      await this.worker.exited
-    } finally {
-      process.off('SIGINT', stop).off('SIGTERM', stop)
+    const stopping = new AbortController()
+    const exited = work(this.options, this.jobs, this.middleware, stopping).finally(() => {
       this.worker = undefined
-    }
+    })
+    this.worker = { stopping, exited }
+    await exited
   }
 
   /** Shuts the worker down gracefully, and waits for that. */
   async stop(): Promise<void> {
-    this.worker?.stop()
+    this.worker?.stopping.abort()
     await this.worker?.exited
   }
 
@@ -119,13 +177,5 @@ export class Jetbox<Tx extends Db, Db = Tx> {
    */
   runEnqueued(tx: Tx, { until }: { until?: Date } = {}): Promise<EnqueuedJob[]> {
     return this.tests.runEnqueued(tx, until)
-  }
-
-  private environment(): NodeJS.ProcessEnv {
-    const { db, dashboard, env } = this.options
-    const url = this.options.url ?? db.pool?.options.connectionString ?? process.env.DATABASE_URL
-    if (!url)
-      throw new JetboxError('jetbox needs the URL of the database: pass url to new Jetbox(), or set DATABASE_URL')
-    return { DATABASE_URL: url, DATABASE_URL_FILE: undefined, HTTP_ADDR: dashboard, ...env }
   }
 }

@@ -1,5 +1,5 @@
-import { type Database, query } from './database.js'
-import { JetboxError } from './outcomes.js'
+import type { PreparedJob, Producer } from './producer.js'
+import type { Schema } from './schema.js'
 
 /** What a handler knows about the job that it is running. */
 export interface JobContext {
@@ -9,6 +9,8 @@ export interface JobContext {
   headers: Record<string, string>
   /** Starts at 1, and increases with each failure. */
   attempt: number
+  /** When the job was enqueued, if jetbox knows. For a scheduled job, this is when it was due. */
+  enqueuedAt?: Date | undefined
   /** The same for every attempt. Pass it to the services that you call. */
   idempotencyKey: string
   /** Aborted when the job times out or is cancelled, and shortly before a shutdown stops waiting for it. */
@@ -33,14 +35,22 @@ export interface Next<Payload> {
   readonly accepts?: (payload: Payload) => void
 }
 
-/** Durations are strings such as '90s', '1h30m' or '3d'. */
-export interface JobOptions<Result = unknown, Refusal = unknown> {
+/** The order and the limits of one kind of job, or of a group. */
+export interface Rule {
   /** Runs jobs with the same key one at a time, in the order in which they were enqueued. */
   ordered?: boolean
-  /** A queue has its own concurrency, so that its jobs do not delay those of other queues. */
-  queue?: string
+  /** Lets an ordered key continue after a dead letter. */
+  skipDead?: boolean
+  /** Serves the keys in round-robin order, so that one key's backlog does not delay the others. */
+  fair?: boolean
   /** Limits that apply across all worker processes. */
   limit?: { atOnce?: number; atOncePerKey?: number; perSecond?: number; perSecondPerKey?: number }
+}
+
+/** Durations are strings such as '90s', '1h30m' or '3d'. */
+export interface JobOptions<Result = unknown, Refusal = unknown> extends Rule {
+  /** A queue has its own concurrency, so that its jobs do not delay those of other queues. */
+  queue?: string
   /** Enqueues the job periodically, with the payload `{}`. */
   cron?: string
   /** The time zone of `cron`. The default is UTC. */
@@ -50,6 +60,10 @@ export interface JobOptions<Result = unknown, Refusal = unknown> {
   /** How long a failing job is retried. The default is one day. */
   giveUpAfter?: string
   maxAttempts?: number
+  /** The delay before the first retry, which grows with each failure. */
+  retryDelay?: string
+  /** The longest delay between two attempts. */
+  maxRetryDelay?: string
   /** The job that runs after this one has succeeded, with its result as the payload and the same key. */
   next?: Next<Result>
   /** The job that runs instead of `next` if the handler returns `Declined`. */
@@ -59,51 +73,79 @@ export interface JobOptions<Result = unknown, Refusal = unknown> {
 }
 
 export interface EnqueueOptions {
+  /** The job's ID, which must be a UUID. A job that is enqueued twice with the same ID runs once. */
+  id?: string
   /** Groups jobs for `ordered` and for the limits per key. */
   key?: string
   /** The earliest time at which the job runs. */
   runAt?: Date
   /** Merges the job into a waiting job that has the same name and unique key. */
   uniqueKey?: string
+  /** Delays a job that has a `uniqueKey`, so that its duplicates are merged into it. */
+  wait?: string
+  /** Debounces the job: each duplicate replaces the payload and restarts `wait`, for at most this long. */
+  longestWait?: string
   headers?: Record<string, string>
+}
+
+export interface ScheduleOptions extends Pick<EnqueueOptions, 'key' | 'headers'> {
+  /** Identifies the schedule among all schedules of the database. */
+  name: string
+  cron: string
+  /** The default is UTC. */
+  timeZone?: string
+  /** What happens if the previous run has not finished. The default is 'skip'. */
+  overlap?: 'skip' | 'queue'
 }
 
 /** A job as the worker sees it. */
 export interface Definition<Tx> {
   name: string
   subject: string
-  options: JobOptions<never, never>
+  options: JobOptions<never, never> & { schema?: Schema }
   transactional: boolean
   handler(payload: unknown, context: JobContext & { tx?: Tx }): unknown
 }
 
-const enqueueSQL = `SELECT jetbox.enqueue($1::text, $2::text::json, $3::text, $4::text::json, unique_key => $5::text)::text AS id`
-const scheduleSQL = `SELECT jetbox.schedule($1::text, $2::text::json, key => $3::text, headers => $4::text::json, run_at => $5::text::timestamptz)::text AS id`
-
-/** Encodes a payload or result, with null in place of undefined. */
-export const toJSON = (value: unknown): string => JSON.stringify(value) ?? 'null'
-
 /** A kind of job, as returned by `Jetbox.job` and `Jetbox.transactional`. */
 export class Job<Payload, Db> implements Next<Payload> {
   declare readonly accepts?: (payload: Payload) => void
+  readonly subject: string
 
   constructor(
-    readonly subject: string,
-    private readonly database: Pick<Database<Db>, 'query'>,
-  ) {}
+    private readonly kind: PreparedJob['kind'],
+    private readonly producer: Producer<Db>,
+  ) {
+    this.subject = kind.subject
+  }
 
   /** Enqueues a job as part of the transaction tx, and returns its ID. The job runs only if tx commits. */
-  async enqueue(tx: Db, payload: Payload, { key, runAt, uniqueKey, headers }: EnqueueOptions = {}): Promise<string> {
-    if (runAt && uniqueKey !== undefined) {
-      throw new JetboxError(`${this.subject}: a scheduled job cannot be unique: remove runAt or uniqueKey`)
-    }
-    const [row] = await query(this.database, tx, runAt ? scheduleSQL : enqueueSQL, [
-      this.subject,
-      toJSON(payload),
-      key ?? null,
-      headers ? toJSON(headers) : null,
-      runAt?.toISOString() ?? uniqueKey ?? null,
-    ])
-    return row?.id as string
+  async enqueue(tx: Db, payload: Payload, options: EnqueueOptions = {}): Promise<string> {
+    const [id] = await this.producer.enqueue(tx, [this.prepare(payload, options)])
+    return id as string
+  }
+
+  /** Describes a job for `Jetbox.enqueueMany`, without enqueuing it. */
+  prepare(payload: Payload, options: EnqueueOptions = {}): PreparedJob {
+    return { kind: this.kind, payload, options }
+  }
+
+  /**
+   * Enqueues a job that runs once all of the given jobs have ended, and returns its ID. tx must have enqueued those jobs.
+   * jetbox adds their outcomes to the payload, as `batch`.
+   */
+  async enqueueAfter(
+    tx: Db,
+    ids: readonly string[],
+    payload: Omit<Payload, 'batch'>,
+    options: Pick<EnqueueOptions, 'key' | 'headers'> = {},
+  ): Promise<string> {
+    const [id] = await this.producer.after(tx, ids, this.prepare(payload as Payload, options))
+    return id as string
+  }
+
+  /** Creates or changes a schedule that enqueues this job periodically, until `Jetbox.unschedule` removes it. */
+  schedule(tx: Db, payload: Payload, options: ScheduleOptions): Promise<void> {
+    return this.producer.every(tx, this.prepare(payload, options), options)
   }
 }

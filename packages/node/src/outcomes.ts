@@ -34,3 +34,14 @@ export class Declined<Result = unknown> {
   declare private readonly brand: never
   constructor(readonly result: Result) {}
 }
+
+// An application can load this package twice, with import and with require. instanceof accepts the classes of either copy.
+for (const [name, type] of Object.entries({ JetboxError, Permanent, RetryAfter, Snooze, Declined })) {
+  const brand = Symbol.for(`jetbox.${name}`)
+  Object.defineProperty(type.prototype, brand, { value: true })
+  Object.defineProperty(type, Symbol.hasInstance, {
+    value(this: unknown, value: unknown): boolean {
+      return this === type ? brand in Object(value) : Function.prototype[Symbol.hasInstance].call(this, value)
+    },
+  })
+}

@@ -1,7 +1,11 @@
+import { call, checkCursor } from './call.js'
 import { type Database, query } from './database.js'
-import { type Definition, Job, type JobContext } from './job.js'
-import { Declined, JetboxError } from './outcomes.js'
-import { checkCursor, encode } from './worker.js'
+import type { Definition, JobContext } from './job.js'
+import type { Middleware } from './middleware.js'
+import { JetboxError } from './outcomes.js'
+import { enqueueSQL, finishedBatch, toJSON } from './producer.js'
+import { nameOf, toDate } from './status.js'
+import { resume, type Start, startSQL } from './transaction.js'
 
 /** A job that the current transaction has enqueued. */
 export interface EnqueuedJob {
@@ -13,43 +17,79 @@ export interface EnqueuedJob {
   runAt: Date | undefined
 }
 
-const enqueuedSQL = `SELECT row_to_json(j)::text AS job FROM jetbox.enqueued() j`
+interface Pending {
+  job: EnqueuedJob
+  xid: string
+  /** The jobs that must run first. */
+  after: string[] | null
+}
+
+const enqueuedSQL = `SELECT row_to_json(j)::text AS job, pg_current_xact_id_if_assigned()::text AS xid FROM jetbox.enqueued_jobs() j`
+
+/** The headers that a next step does not inherit, as listed in docs/steps.md. */
+const ownHeader = /^(content-.*|(repr-)?digest|etag|ce-.*|scheduled-at)$/i
 
 /** Runs jobs inside the transaction that has enqueued them, without a daemon. */
 export class TestRunner<Tx extends Db, Db> {
+  /** Counts the calls that cancel or move jobs, after which a list of pending jobs is out of date. */
+  changes = 0
+  /** The entries include the transaction, because the next test may choose the same ID for a job. */
   private readonly finished = new Set<string>()
 
   constructor(
     private readonly database: Database<Tx, Db>,
     private readonly jobs: Map<string, Definition<Tx>>,
+    private readonly middleware: Middleware<Tx>[],
   ) {}
 
   async enqueued(tx: Tx): Promise<EnqueuedJob[]> {
-    const rows = await query<Db>(this.database, tx, enqueuedSQL)
-    return rows
-      .map(row => JSON.parse(row.job as string))
-      .filter(job => !this.finished.has(job.message_id))
-      .map(job => ({
-        id: job.message_id,
-        name: job.subject.replace(/^jobs\./, ''),
-        payload: job.payload,
-        key: job.key ?? undefined,
-        headers: job.headers ?? {},
-        runAt: job.run_at ? new Date(job.run_at) : undefined,
-      }))
+    return (await this.pending(tx)).map(({ job }) => job)
   }
 
   async runEnqueued(tx: Tx, until?: Date): Promise<EnqueuedJob[]> {
     const ran: EnqueuedJob[] = []
     for (;;) {
-      const due = (await this.enqueued(tx)).filter(job => !job.runAt || job.runAt <= (until ?? new Date()))
+      const pending = await this.pending(tx)
+      const unfinished = new Set(pending.map(({ job }) => job.id))
+      const due = pending.filter(
+        ({ job, after }) =>
+          (!job.runAt || job.runAt <= (until ?? new Date())) && !after?.some(id => unfinished.has(id)),
+      )
       if (due.length === 0) return ran
-      for (const job of due) await this.run(tx, job)
-      ran.push(...due)
+      const { changes } = this
+      for (const { job, after, xid } of due) {
+        if (this.changes !== changes) break
+        if (after) {
+          const done = after.filter(id => this.finished.has(`${xid}/${id}`)).length
+          const batch = { ...finishedBatch(job.id, after.length), done, cancelled: after.length - done }
+          job.payload = { ...(job.payload as object), batch }
+        }
+        await this.run(tx, job)
+        this.finished.add(`${xid}/${job.id}`)
+        ran.push(job)
+      }
     }
   }
 
-  private async run(tx: Tx, { id, name, payload, key, headers }: EnqueuedJob): Promise<void> {
+  private async pending(tx: Tx): Promise<Pending[]> {
+    const rows = await query<Db>(this.database, tx, enqueuedSQL)
+    return rows
+      .map(row => {
+        const { message_id: id, subject, payload, key, headers, run_at, after } = JSON.parse(row.job as string)
+        const job = {
+          id,
+          name: nameOf(subject),
+          payload,
+          key: key ?? undefined,
+          headers: headers ?? {},
+          runAt: toDate(run_at),
+        }
+        return { job, after, xid: row.xid as string }
+      })
+      .filter(({ job, xid }) => !this.finished.has(`${xid}/${job.id}`))
+  }
+
+  private async run(tx: Tx, { id, name, payload, key, headers, runAt }: EnqueuedJob): Promise<void> {
     const job = this.jobs.get(`jobs.${name}`)
     if (!job) throw new JetboxError(`the job ${name} has no handler: import the module that defines it`)
     const context: JobContext = {
@@ -58,16 +98,26 @@ export class TestRunner<Tx extends Db, Db> {
       key,
       headers,
       attempt: 1,
+      enqueuedAt: runAt ?? new Date(),
       idempotencyKey: `test/${id}`,
       signal: new AbortController().signal,
       cursor: undefined,
       progress: () => {},
       saveCursor: checkCursor,
     }
-    const result = await job.handler(payload, job.transactional ? { ...context, tx } : context)
-    const stored = JSON.parse(encode(result, job))
-    this.finished.add(id)
-    const next = result instanceof Declined ? job.options.onDeclined : job.options.next
-    if (next) await new Job<unknown, Db>(next.subject, this.database).enqueue(tx, stored, { key })
+    const [start] = await this.database.query(tx, startSQL, [])
+    const { declined, json } = await call(
+      job,
+      payload,
+      job.transactional ? { ...context, tx } : context,
+      this.middleware,
+    )
+    await resume(this.database, tx, start as Start)
+
+    const next = declined ? job.options.onDeclined : job.options.next
+    if (!next) return
+    const inherited = Object.fromEntries(Object.entries(headers).filter(([header]) => !ownHeader.test(header)))
+    const step = { subject: next.subject, payload_text: json, key, headers: inherited }
+    await query<Db>(this.database, tx, enqueueSQL, [toJSON([step])])
   }
 }

@@ -1,9 +1,15 @@
-import { inspect } from 'node:util'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { call as callHandler, checkCursor, type Outcome } from './call.js'
 import type { Config } from './config.js'
 import { type Daemon, type Logger, start } from './daemon.js'
-import { type Database, query, sqlState } from './database.js'
-import { type Definition, type JobContext, toJSON } from './job.js'
-import { Declined, JetboxError, Permanent, RetryAfter, Snooze } from './outcomes.js'
+import type { Driver } from './driver.js'
+import { describe } from './errors.js'
+import type { Definition, JobContext } from './job.js'
+import type { Middleware } from './middleware.js'
+import { JetboxError, Permanent, RetryAfter, Snooze } from './outcomes.js'
+import type { Source } from './source.js'
+import { toDate } from './status.js'
+import { AlreadyEnded, JobTransaction } from './transaction.js'
 
 /** The lines that the daemon writes, as described in docs/stdio.md. */
 type Line = { type: 'ready'; url: string } | { type: 'cancel'; call: number; reason: string } | JobLine
@@ -18,27 +24,22 @@ interface JobLine {
   payload?: unknown
   payload_base64?: string
   attempt: number
+  enqueued_at?: string
   cursor?: string
   idempotency_key: string
 }
 
 export interface Setup<Tx> {
   jobs: Map<string, Definition<Tx>>
-  database: Database<Tx>
-  config: Config
+  driver: Driver<Tx, unknown>
+  source: Source
+  middleware: Middleware<Tx>[]
+  /** The fields of the protocol's first line. */
+  greeting: { config: Config; database: string | undefined; variables: string[] }
   env: NodeJS.ProcessEnv
   logger: Logger
   onError(error: unknown, job: JobContext): unknown
 }
-
-/** The job has already ended, for example because it was cancelled, so the daemon ignores the reply. */
-class AlreadyEnded extends Error {}
-
-const endedTransaction =
-  'the handler ran COMMIT or ROLLBACK on tx, which only jetbox may end: use a savepoint instead, ' +
-  'and check which changes were committed before you redrive the job'
-const abortedTransaction =
-  'the handler caught a SQL error, which has aborted its transaction: rethrow the error, or use a savepoint'
 
 /** One run of the daemon, and the handlers that it has started. */
 export class Worker<Tx> {
@@ -48,7 +49,7 @@ export class Worker<Tx> {
 
   constructor(private readonly setup: Setup<Tx>) {
     this.daemon = start(['up', '--stdio'], setup.env, setup.logger, line => this.receive(JSON.parse(line)))
-    this.send({ protocol: 1, config: setup.config })
+    this.send({ protocol: 1, ...setup.greeting })
     this.exited = this.daemon.exited.finally(() => {
       for (const call of this.running.values()) call.abort(new JetboxError('the jetbox process has exited'))
     })
@@ -74,94 +75,75 @@ export class Worker<Tx> {
   }
 
   private async run(line: JobLine): Promise<void> {
-    const { call } = line
-    const job = this.setup.jobs.get(line.handler)
+    const { call, id, handler: subject } = line
+    const { jobs, driver, source, middleware, logger } = this.setup
+    const job = jobs.get(subject)
     const controller = new AbortController()
-    const context: JobContext = {
-      id: line.id,
-      name: job?.name ?? line.handler,
-      key: line.key,
-      headers: line.headers,
-      attempt: line.attempt,
-      idempotencyKey: line.idempotency_key,
-      signal: controller.signal,
-      cursor: line.cursor,
-      progress: (percent, note = '') =>
-        this.send({ type: 'progress', call, percent: Number(percent), note: String(note) }),
-      saveCursor: cursor => this.send({ type: 'cursor', call, cursor: checkCursor(cursor) }),
+    const { signal } = controller
+    const context = this.context(line, job?.name ?? subject, signal)
+    const warn = (problem: string, error: unknown): void =>
+      logger.warn(`jetbox: job ${id}: ${problem}: ${describe(error).message}`)
+    let started = false
+    const handler = async (tx?: Tx): Promise<Outcome> => {
+      started = true
+      this.send({ type: 'started', call })
+      if (!job) throw new JetboxError(`the handler for ${subject} in config needs sql, http or exec`)
+      const payload = line.payload_base64 === undefined ? line.payload : Buffer.from(line.payload_base64, 'base64')
+      return callHandler(job, payload, job.transactional ? { ...context, tx } : context, middleware)
     }
     this.running.set(call, controller)
-    this.send({ type: 'started', call })
     try {
-      if (!job) throw new JetboxError(`the handler for ${line.handler} in config needs sql, http or exec`)
-      const payload = line.payload_base64 === undefined ? line.payload : Buffer.from(line.payload_base64, 'base64')
-      const result = await (job.transactional ? this.transact(job, payload, context) : job.handler(payload, context))
-      const type = result instanceof Declined ? 'declined' : 'done'
-      this.daemon.send(`{"type":"${type}","call":${call},"result":${encode(result, job)}}`)
+      const transaction =
+        job?.transactional && new JobTransaction({ driver, source, id, subject, signal, handler, warn })
+      const { declined, json } = await (transaction ? transaction.run() : handler())
+      this.daemon.send(`{"type":"${declined ? 'declined' : 'done'}","call":${call},"result":${json}}`)
     } catch (error) {
-      this.send({ call, ...failure(error) })
-      if (!(error instanceof Snooze || error instanceof AlreadyEnded)) await this.report(error, context)
+      if (started) {
+        this.send({ call, ...failure(error) })
+        if (!(error instanceof Snooze || error instanceof AlreadyEnded)) await this.report(error, context)
+      } else {
+        // Holding the slot leaves the other jobs to the slots that have a connection, and spares Postgres a flood of logins.
+        if (!signal.aborted) await sleep(500 + 1000 * Math.random())
+        this.send({ type: 'deferred', call, error: describe(error), seconds: 1 })
+      }
     } finally {
       this.running.delete(call)
     }
   }
 
-  private transact(job: Definition<Tx>, payload: unknown, context: JobContext): Promise<unknown> {
-    const { database } = this.setup
-    return database.transaction(async tx => {
-      const result = await Promise.resolve(job.handler(payload, { ...context, tx })).finally(() => {
-        if (database.hasEnded?.(tx)) throw new Permanent(endedTransaction) // a retry could repeat committed changes
-      })
-      context.signal.throwIfAborted()
-      const answer = result instanceof Declined ? 'jetbox.declined($3::text::json)' : '$3::text::json'
-      try {
-        const params = [context.id, job.subject, encode(result, job)]
-        const sql = `SELECT FROM jetbox.answer_job($1::uuid, $2::text, ${answer})`
-        // A result may contain sensitive data, so it must not be inlined in the SQL text.
-        if (result === undefined && database.commitWith) await database.commitWith(tx, sql, params)
-        else await query(database, tx, sql, params)
-      } catch (cause) {
-        if (sqlState(cause) === 'JB002') throw new AlreadyEnded('the job has already ended')
-        if (sqlState(cause) === '25P02') throw new JetboxError(abortedTransaction, { cause })
-        if (sqlState(cause) !== '22023' || result === undefined) throw cause
-        throw new Permanent('the result is larger than 900000 bytes: store it elsewhere and return a reference to it')
-      }
-      return result
-    })
+  private context(line: JobLine, name: string, signal: AbortSignal): JobContext {
+    const { call } = line
+    return {
+      id: line.id,
+      name,
+      key: line.key,
+      headers: line.headers,
+      attempt: line.attempt,
+      enqueuedAt: toDate(line.enqueued_at),
+      idempotencyKey: line.idempotency_key,
+      signal,
+      cursor: line.cursor,
+      progress: (percent, note = '') =>
+        this.send({ type: 'progress', call, percent: Number(percent), note: String(note) }),
+      saveCursor: cursor => this.send({ type: 'cursor', call, cursor: checkCursor(cursor) }),
+    }
   }
 
   private async report(error: unknown, context: JobContext): Promise<void> {
     try {
       await this.setup.onError(error, context)
     } catch (hookError) {
-      this.setup.logger.error(`jetbox: onError has thrown ${inspect(hookError)}`)
+      const { trace, message } = describe(hookError)
+      this.setup.logger.error(`jetbox: onError has thrown ${trace ?? message}`)
     }
   }
 }
 
-/** Encodes a result. A result that is not JSON fails the job only if a next step needs it. A retry would not help. */
-export function encode(result: unknown, { options }: Pick<Definition<unknown>, 'options'>): string {
-  try {
-    return toJSON(result instanceof Declined ? result.result : result)
-  } catch (cause) {
-    if (!(result instanceof Declined ? options.onDeclined : options.next)) return '{"unencodable":true}'
-    const fix = 'return a value that JSON.stringify accepts'
-    throw new Permanent(`the handler has finished, but its result cannot be passed to the next job: ${fix}`, { cause })
-  }
-}
-
-export function checkCursor(cursor: string): string {
-  if (Buffer.byteLength(cursor) <= 4000 && !/\p{Cc}/u.test(cursor)) return cursor
-  throw new RangeError('a cursor must be text of at most 4000 bytes without control characters')
-}
-
 function failure(error: unknown): object {
   if (error instanceof Snooze) return { type: 'snooze', seconds: Number(error.seconds) }
-  const trace = inspect(error) // unlike error.stack, this includes the causes
-  const type = error instanceof Error && error.name === 'Error' ? error.constructor.name : (error as Error)?.name
   return {
     type: 'failed',
-    error: error instanceof Error ? { type, message: String(error.message), trace } : { type: 'Error', message: trace },
+    error: describe(error),
     permanent: error instanceof Permanent,
     seconds: error instanceof RetryAfter ? Number(error.seconds) : undefined,
   }

@@ -1,16 +1,10 @@
 // The application that integration/packages_test.go drives. Its arguments are an adapter and a command.
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
-import { drizzle as connect } from 'drizzle-orm/node-postgres'
 import { type Database, Declined, Jetbox, Permanent, RetryAfter, Snooze } from 'jetbox'
-import { drizzle } from 'jetbox/drizzle'
-import { kysely } from 'jetbox/kysely'
-import { postgres } from 'jetbox/pg'
-import { Kysely, PostgresDialect } from 'kysely'
-import pg from 'pg'
+import { open } from './adapters.js'
 
 const [adapter, command] = process.argv.slice(2)
-const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL })
 
 class OutOfStock extends Error {}
 
@@ -38,9 +32,7 @@ async function main<Tx extends Db, Db>(db: Database<Tx, Db>): Promise<void> {
     if (action === 'permanent') throw new Permanent('no address')
     if (action === 'snooze') throw new Snooze(3600)
     if (action === 'decline') return new Declined({ n })
-    if (action === 'huge') return 'x'.repeat(1_000_000)
-    if (action === 'COMMIT' || action === 'ROLLBACK') await db.query(job.tx, action, [])
-    if (action === 'swallow') return db.query(job.tx, 'SELECT 1/0', []).catch(() => {})
+    if (action === 'hang') await new Promise(() => console.log(`hanging: ${job.id}`))
     if (action === 'quiet') return undefined
     if (action === 'odd') return 1n
     if (action === 'crash') process.kill(process.pid, 'SIGKILL')
@@ -90,7 +82,6 @@ async function main<Tx extends Db, Db>(db: Database<Tx, Db>): Promise<void> {
   await jobs.migrate()
 }
 
-if (adapter === 'pg') await main(postgres(pool))
-if (adapter === 'drizzle') await main(drizzle(connect(pool)))
-if (adapter === 'kysely') await main(kysely(new Kysely({ dialect: new PostgresDialect({ pool }) }), pool))
-await pool.end()
+const { db, close } = await open(adapter)
+await main(db)
+await close()

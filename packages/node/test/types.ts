@@ -1,10 +1,19 @@
 // This file is only compiled. It checks which mistakes the types catch, and that handlers get the ORM's own types.
 import { drizzle as connect } from 'drizzle-orm/node-postgres'
 import { integer, pgTable } from 'drizzle-orm/pg-core'
-import { Declined, Jetbox } from 'jetbox'
+import { type Batch, Declined, Jetbox } from 'jetbox'
 import { drizzle } from 'jetbox/drizzle'
+import { knex } from 'jetbox/knex'
 import { kysely } from 'jetbox/kysely'
+import { prisma } from 'jetbox/prisma'
+import { sequelize } from 'jetbox/sequelize'
+import { typeorm } from 'jetbox/typeorm'
+import type { Knex } from 'knex'
 import type { Kysely } from 'kysely'
+import type { Sequelize } from 'sequelize'
+import type { DataSource } from 'typeorm'
+import { z } from 'zod'
+import type { PrismaClient } from './generated/client.js'
 
 const orders = pgTable('orders', { id: integer() })
 const db = connect('', { schema: { orders } })
@@ -34,3 +43,27 @@ new Jetbox({ db: kysely(other) }).transactional('book', async (id: number, { tx 
   // @ts-expect-error: there is no such table
   tx.insertInto('other')
 })
+
+declare const orm: { prisma: PrismaClient; knex: Knex; sequelize: Sequelize; typeorm: DataSource }
+const note = new Jetbox({ db: prisma(orm.prisma) }).transactional('note', async (n: number, { tx }) => {
+  await tx.effect.create({ data: { step: 'note', n } })
+  // @ts-expect-error: the step is missing
+  await tx.effect.create({ data: { n } })
+})
+await orm.prisma.$transaction(tx => note.enqueue(tx, 1))
+new Jetbox({ db: knex(orm.knex) }).transactional('note', (_, { tx }) => tx.isCompleted())
+new Jetbox({ db: sequelize(orm.sequelize) }).transactional('note', (_, { tx }) => tx.afterCommit(() => {}))
+new Jetbox({ db: typeorm(orm.typeorm) }).transactional('note', (_, { tx }) => tx.getRepository('effect').count())
+
+const schema = z.object({ at: z.string().transform(text => new Date(text)) })
+const remind = jobs.job('remind', { schema, next: mail }, ({ at }) => ({ id: at.getTime() }))
+await jobs.enqueueMany(db, [remind.prepare({ at: '2099-01-01' }), mail.prepare({ id: 1 })])
+// @ts-expect-error: enqueue takes the input of the schema
+remind.prepare({ at: new Date() })
+// @ts-expect-error: the handler takes the output of the schema
+jobs.job('raw', { schema }, ({ at }: { at: string }) => at)
+
+const report = jobs.job('report', ({ month, batch }: { month: string; batch: Batch }) => [month, batch.dead])
+await report.enqueueAfter(db, [], { month: 'May' })
+// @ts-expect-error: the month is missing
+await report.enqueueAfter(db, [], {})

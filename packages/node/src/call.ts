@@ -1,0 +1,58 @@
+// The worker and the test helpers both call handlers through this module.
+import { AsyncResource } from 'node:async_hooks'
+import type { Definition, JobContext } from './job.js'
+import { type Middleware, surround } from './middleware.js'
+import { Declined, Permanent } from './outcomes.js'
+import { toJSON } from './producer.js'
+import { parse } from './schema.js'
+
+/** What a handler has returned. */
+export interface Outcome {
+  declined: boolean
+  json: string
+}
+
+/** Parses the payload and calls the handler, inside the middleware. */
+export async function call<Tx>(
+  job: Definition<Tx>,
+  payload: unknown,
+  context: JobContext & { tx?: Tx },
+  middleware: Middleware<Tx>[],
+): Promise<Outcome> {
+  const { schema } = job.options
+  const layers = middleware.flatMap(each => each.run?.bind(each, { ...context, payload }) ?? [])
+  const handle = async (): Promise<unknown> =>
+    job.handler(schema ? await parse(schema, payload, `job ${job.name}`) : payload, context)
+  // Without a scope of its own, a value from AsyncLocalStorage.enterWith would leak into the next job.
+  const result = await new AsyncResource('jetbox').runInAsyncScope(() => surround(layers, handle))
+  const declined = result instanceof Declined
+  return { declined, json: encode(declined ? result.result : result, declined, job) }
+}
+
+const largestResult = 900_000
+const declinedWrapper = '{"jetbox.declined" : }'
+
+/** A result that cannot be stored fails the job only if a next step needs it. A retry would not help. */
+function encode<Tx>(result: unknown, declined: boolean, { options, transactional }: Definition<Tx>): string {
+  const needed = declined ? options.onDeclined : options.next
+  let json: string
+  try {
+    json = toJSON(result)
+  } catch (cause) {
+    if (!needed) return '{"unencodable":true}'
+    const fix = 'return a value that JSON.stringify accepts'
+    throw new Permanent(`the handler has finished, but its result cannot be passed to the next job: ${fix}`, { cause })
+  }
+  if (Buffer.byteLength(json) + (declined ? declinedWrapper.length : 0) <= largestResult) return json
+  // The daemon truncates the results that it stores in the same way.
+  if (!needed)
+    return transactional ? toJSON({ truncated: true, beginning: Buffer.from(json.slice(0, 1000)).toString() }) : json
+  throw new Permanent(
+    `the result is larger than ${largestResult} bytes: store it elsewhere and return a reference to it`,
+  )
+}
+
+export function checkCursor(cursor: string): string {
+  if (Buffer.byteLength(cursor) <= 4000 && !/\p{Cc}/u.test(cursor)) return cursor
+  throw new RangeError('a cursor must be text of at most 4000 bytes without control characters')
+}

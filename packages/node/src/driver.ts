@@ -1,0 +1,117 @@
+// A driver describes a library. `adapter` adds the guarantees of `db.transaction` to it, and transaction.ts those of a job.
+import { setTimeout as sleep } from 'node:timers/promises'
+import type { Database, Row } from './database.js'
+import { sqlState } from './errors.js'
+import { JetboxError } from './outcomes.js'
+
+export interface Driver<Tx extends Db, Db = Tx> extends Database<Tx, Db> {
+  /** Runs statements outside of any transaction. */
+  root?: Db
+  /** Whether tx refuses statements once its transaction has ended, so that it can be rolled back under a handler. */
+  revokesTx?: boolean
+  /** Whether `transaction` rejects if Postgres answers COMMIT with ROLLBACK. */
+  confirmsCommit?: boolean
+  /** Like `transaction`, but sends `first` together with BEGIN, and lets work send statements together with COMMIT. */
+  pipelined?<Result>(first: string, work: Work<Tx, Result>): Promise<Result>
+}
+
+export type Work<Tx, Result> = (tx: Tx, first: Row[], commitWith?: (sql: string) => Promise<void>) => Promise<Result>
+
+/** The SQLSTATEs for a statement outside of a transaction, and in a transaction that has failed. */
+export const [noTransaction, failedTransaction] = ['25P01', '25P02']
+
+export function endedError(): JetboxError {
+  const fix = 'await everything that uses tx, and do not run COMMIT or ROLLBACK on it'
+  return Object.assign(new JetboxError(`tx was used after its transaction had ended: ${fix}`), { code: noTransaction })
+}
+
+export function abortedError(): JetboxError {
+  const fix = 'rethrow the error, or use a savepoint'
+  return new JetboxError(`the code that uses tx caught a SQL error, which has aborted its transaction: ${fix}`)
+}
+
+export const sharedClient = 'concurrent transactions cannot share a single client: give your database library a pool'
+
+/** Runs `first` and then work in a transaction. If work fails, its error is not replaced by that of the rollback. */
+export async function transact<Tx, Result>(
+  driver: Driver<Tx, unknown>,
+  first: string,
+  work: Work<Tx, Result>,
+): Promise<Result> {
+  if (driver.pipelined) return driver.pipelined(first, work)
+  let outcome: { result: Result } | { error: unknown } | undefined
+  try {
+    await driver.transaction(async tx => {
+      try {
+        outcome = { result: await work(tx, await driver.query(tx, first, [])) }
+      } catch (error) {
+        outcome = { error }
+        throw error
+      }
+    })
+  } catch (error) {
+    if (!outcome || 'result' in outcome) throw error
+  }
+  if (!outcome) throw endedError() // Knex resolves as soon as work calls tx.commit()
+  if ('error' in outcome) throw outcome.error
+  return outcome.result
+}
+
+/** Runs a statement on any connection of the application's pool. */
+export function ask<Tx>(driver: Driver<Tx, unknown>, sql: string, params: string[] = []): Promise<Row[]> {
+  const run = (db: unknown): Promise<Row[]> => driver.query(db, sql, params)
+  return driver.root ? run(driver.root) : driver.transaction(run)
+}
+
+/** Asks Postgres how a transaction has ended. It retries, because the pool may still hold broken connections. */
+export async function statusOf<Tx>(driver: Driver<Tx, unknown>, xid: string): Promise<string | null | undefined> {
+  for (let delay = 10; ; delay *= 2) {
+    try {
+      return (await ask(driver, 'SELECT pg_xact_status($1::text::xid8) AS status', [xid]))[0]?.status
+    } catch (cause) {
+      if (delay > 2000) throw new JetboxError(`cannot tell whether transaction ${xid} has committed`, { cause })
+      await sleep(delay)
+    }
+  }
+}
+
+/** A statement that nobody awaits can fail just before COMMIT, and most libraries then report a success. */
+export async function confirmCommit<Tx>(driver: Driver<Tx, unknown>, xid: string): Promise<void> {
+  if (!driver.confirmsCommit && (await statusOf(driver, xid)) === 'aborted') throw abortedError()
+}
+
+// Unlike a query, SET takes no snapshot, so that the application can still choose an isolation level.
+const markSQL = `SET LOCAL jetbox.in_transaction = 'yes'`
+const checkSQL = `SELECT current_setting('jetbox.in_transaction', true) AS marked, pg_current_xact_id_if_assigned()::text AS xid`
+
+const driverKey = Symbol.for('jetbox.driver')
+
+/** Returns an adapter whose `transaction` resolves only if Postgres has committed. */
+export function adapter<Tx extends Db, Db>(driver: Driver<Tx, Db>): Database<Tx, Db> {
+  async function transaction<Result>(work: (tx: Tx) => Promise<Result>): Promise<Result> {
+    const { result, xid } = await transact(driver, markSQL, async tx => {
+      const result = await work(tx)
+      const [row] = await driver.query(tx, checkSQL, []).catch(error => {
+        const code = sqlState(error)
+        throw code === failedTransaction ? abortedError() : code === noTransaction ? endedError() : error
+      })
+      if (row?.marked !== 'yes') throw endedError()
+      return { result, xid: row.xid }
+    })
+    if (xid) await confirmCommit(driver, xid)
+    return result
+  }
+  const { pool, query, describeSource } = driver
+  // The driver is attached to the method, so that the worker does not bypass a `transaction` that the user has wrapped.
+  return { pool, query, describeSource, transaction: Object.assign(transaction, { [driverKey]: driver }) }
+}
+
+/** Returns the driver of one of our adapters. A user's adapter is a driver without the optional capabilities. */
+export function driverOf<Tx>(database: Database<Tx, unknown>): Driver<Tx, unknown> {
+  return (
+    Reflect.get(database.transaction, driverKey) ?? {
+      query: (db, sql, params) => database.query(db, sql, params),
+      transaction: work => database.transaction(work),
+    }
+  )
+}

@@ -1,0 +1,123 @@
+// Support for Drizzle on postgres.js. Version 3 reopens a lost connection for other callers, and keeps sending the
+// statements of the old transaction to it, including the final COMMIT or ROLLBACK.
+import { basename, dirname } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { cannotPassOn } from './connection.js'
+import { endedError } from './driver.js'
+import type { Source } from './source.js'
+
+type Scope = (work: (sql: Transaction) => Promise<unknown>) => Promise<unknown>
+
+interface Transaction {
+  unsafe(...args: unknown[]): PromiseLike<unknown> & { values(): PromiseLike<unknown> }
+  savepoint: Scope
+}
+
+export interface PostgresJs {
+  begin: Scope
+  options: Record<string, unknown> & {
+    host: string[]
+    port: number[]
+    path?: string | false
+    max: number | string
+    ssl: string | boolean | Record<string, unknown>
+    connection: Record<string, unknown>
+  }
+}
+
+export const isPostgresJs = (client: object): client is PostgresJs =>
+  typeof client === 'function' && 'PostgresError' in client
+
+/** Returns a client for one transaction, which sends nothing once the transaction has ended or lost its connection. */
+export function guardPostgresJs(client: PostgresJs): Pick<PostgresJs, 'begin'> {
+  let ended = false
+  let lost: { error: unknown } | undefined
+  let previous: Promise<unknown> = Promise.resolve()
+  const waiting = new Set<(error: unknown) => void>()
+  /** postgres.js sends COMMIT or ROLLBACK when a callback settles, so this is the only way to prevent that. */
+  const abandon = (): Promise<never> => new Promise(() => {})
+
+  function send(statement: () => PromiseLike<unknown>): Promise<unknown> {
+    return new Promise((resolve, reject) => {
+      if (ended) throw endedError()
+      if (lost) throw lost.error
+      waiting.add(reject)
+      void Promise.resolve(statement())
+        .then(resolve, reject)
+        .finally(() => waiting.delete(reject))
+    })
+  }
+
+  /** A statement can fail just before postgres.js reports the lost connection, so the next one waits for that report. */
+  function inTurn(statement: () => PromiseLike<unknown>): Promise<unknown> {
+    const result = previous.then(() => send(statement))
+    previous = result.catch(() => sleep(1))
+    return result
+  }
+
+  const guard = (sql: Transaction): Transaction => ({
+    unsafe: (...args) => ({
+      // biome-ignore lint/suspicious/noThenProperty: a query of postgres.js runs when it is awaited
+      then: (resolve, reject) => inTurn(() => sql.unsafe(...args)).then(resolve, reject),
+      values: () => inTurn(() => sql.unsafe(...args).values()),
+    }),
+    async savepoint(work) {
+      await previous
+      return send(() =>
+        sql.savepoint(inner =>
+          Promise.resolve(guard(inner))
+            .then(work)
+            .finally(async () => {
+              await previous
+              if (lost || ended) await abandon()
+            }),
+        ),
+      )
+    },
+  })
+
+  return {
+    async begin(work) {
+      try {
+        return await client.begin(sql =>
+          work(guard(sql)).finally(async () => {
+            ended = true
+            await previous
+            if (lost) await abandon()
+          }),
+        )
+      } catch (error) {
+        lost = { error }
+        throw error
+      } finally {
+        for (const reject of waiting) reject(ended ? endedError() : lost?.error)
+      }
+    },
+  }
+}
+
+export function fromPostgresJs({ options }: PostgresJs): Source {
+  const { host, port, path, ssl, user, pass, database, connection } = options
+  return {
+    size: Number(options.max),
+    connection() {
+      if (options.socket) throw cannotPassOn('socket')
+      const optional = !ssl || ssl === 'prefer' || ssl === 'disable'
+      const unverified = ssl === 'require' || ssl === 'allow'
+      return {
+        parameters: {
+          host: path ? dirname(path) : host.join(),
+          port: path ? basename(path).replace('.s.PGSQL.', '') : port.join(),
+          ...{ user, password: pass, dbname: database },
+          ...{ options: connection.options, role: connection.role, search_path: connection.search_path },
+          target_session_attrs: options.target_session_attrs,
+          channel_binding: options.channel_binding,
+          require_auth: options.require_auth,
+          sslnegotiation: options.sslnegotiation,
+          sslmode: 'prefer',
+        },
+        tls: optional ? undefined : typeof ssl === 'object' ? ssl : unverified ? { rejectUnauthorized: false } : {},
+      }
+    },
+  }
+}

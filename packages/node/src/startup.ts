@@ -1,0 +1,46 @@
+// What the worker finds out about the application's database before it starts the daemon.
+import { setTimeout as sleep } from 'node:timers/promises'
+import type { Logger } from './daemon.js'
+import { ask, type Driver, sharedClient, transact } from './driver.js'
+import { describe } from './errors.js'
+import { JetboxError } from './outcomes.js'
+import { startSQL } from './transaction.js'
+
+const identitySQL = `SELECT system_identifier || '/' || current_database() AS identity FROM pg_control_system()`
+
+/**
+ * Returns the identity of the pool's database, which the daemon compares with its own, or undefined if the pool is
+ * unavailable. If transactions will run concurrently, it refuses an adapter that runs them on a single client.
+ */
+export async function inspect<Tx>(
+  driver: Driver<Tx, unknown>,
+  concurrent: boolean,
+  logger: Logger,
+): Promise<string | undefined> {
+  async function identify(): Promise<string | undefined> {
+    if (concurrent) await refuseSharedClient(driver)
+    return (await ask(driver, identitySQL))[0]?.identity ?? undefined
+  }
+  const finished = new AbortController()
+  const timeout = sleep(10_000, undefined, { signal: finished.signal }).then(() => {
+    throw new JetboxError('the pool has not answered within 10 seconds')
+  })
+  try {
+    return await Promise.race([identify(), timeout])
+  } catch (error) {
+    if (describe(error).message === sharedClient) throw error
+    logger.warn(`jetbox: cannot check that the pool and jetbox use the same database: ${describe(error).message}`)
+    return undefined
+  } finally {
+    finished.abort()
+  }
+}
+
+/** Two transactions that begin together on one client are the same transaction. Other errors say nothing about that. */
+async function refuseSharedClient<Tx>(driver: Driver<Tx, unknown>): Promise<void> {
+  const begin = (): Promise<unknown> => transact(driver, startSQL, async (_, [row]) => row?.xid)
+  const [first, second] = await Promise.allSettled([begin(), begin()])
+  if (second.status === 'rejected' && describe(second.reason).message === sharedClient) throw second.reason
+  if (first.status === 'fulfilled' && second.status === 'fulfilled' && first.value === second.value)
+    throw new JetboxError(sharedClient)
+}

@@ -1,0 +1,170 @@
+// The transaction of a transactional job, in which its changes and its answer are committed together.
+import { setTimeout as sleep } from 'node:timers/promises'
+import type { Outcome } from './call.js'
+import { query } from './database.js'
+import {
+  abortedError,
+  ask,
+  confirmCommit,
+  type Driver,
+  failedTransaction,
+  noTransaction,
+  statusOf,
+  transact,
+} from './driver.js'
+import { causes, sqlState } from './errors.js'
+import { Permanent } from './outcomes.js'
+import type { Source } from './source.js'
+
+/** The job has already ended, for example because it was cancelled, so the daemon ignores the reply. */
+export class AlreadyEnded extends Error {}
+
+/** A retry could repeat the changes that were committed without the job's answer. */
+class LeftTransaction extends Permanent {
+  constructor(cause?: unknown) {
+    super(
+      'the handler ran COMMIT or ROLLBACK on tx, or the driver replaced its connection: use a savepoint instead, ' +
+        'and check which changes were committed before you redrive the job',
+      { cause },
+    )
+  }
+}
+
+/** The facts about a transaction from before the handler was called. */
+export type Start = { xid: string; role: string }
+
+export const startSQL = `SELECT pg_current_xact_id()::text AS xid, current_setting('role') AS role`
+const resumeSQL = `SELECT set_config('role', $1::text, true) AS role, pg_current_xact_id_if_assigned()::text AS xid`
+
+// In any other transaction, ln(0) raises an error, which also skips a COMMIT that was sent in the same round trip.
+const answerSQL = (declined: boolean): string =>
+  `SELECT 'yes' AS answered FROM jetbox.answer_job($1::text::uuid, $2::text, ${declined ? 'jetbox.declined' : ''}($3::text::json))
+  WHERE ln((pg_current_xact_id_if_assigned() IS NOT DISTINCT FROM $4::text::xid8)::int) = 0`
+const invalidLogarithm = '2201E'
+
+const inline = (sql: string, params: string[]): string =>
+  sql.replace(/\$(\d)/g, (_, n) => `E'${params[n - 1]?.replace(/['\\]/g, '$&$&')}'`)
+
+/** Throws the reason why one of jetbox's statements has failed after the handler. */
+function explain(error: unknown): never {
+  const code = sqlState(error)
+  if (code === 'JB002') throw new AlreadyEnded('the job has already ended')
+  if (code === failedTransaction) throw abortedError()
+  if (code === noTransaction || code === invalidLogarithm) throw new LeftTransaction()
+  throw code === '42501' ? error : (causes(error).at(-1) ?? error) // an ORM's own error may quote the result
+}
+
+/** Takes tx back from a handler: restores the role, and checks that the transaction is intact. */
+export async function resume<Tx>(driver: Pick<Driver<Tx>, 'query'>, tx: Tx, { xid, role }: Start): Promise<void> {
+  const [row] = await driver.query(tx, resumeSQL, [role]).catch(explain)
+  if (row?.xid !== xid) throw new LeftTransaction()
+}
+
+interface Setup<Tx> {
+  driver: Driver<Tx, unknown>
+  source: Source
+  id: string
+  subject: string
+  signal: AbortSignal
+  handler(tx: Tx): Promise<Outcome>
+  warn(problem: string, error: unknown): void
+}
+
+/** One attempt of a transactional job. */
+export class JobTransaction<Tx> {
+  private start: Start | undefined
+  private handling: Promise<Outcome> | undefined
+  /** Whether a COMMIT by the handler has been ruled out. */
+  private intact = false
+  private ended = false
+
+  constructor(private readonly setup: Setup<Tx>) {}
+
+  /** Settles once the transaction has ended and the handler has returned, because until then the job must keep its key. */
+  async run(): Promise<Outcome> {
+    const { driver, signal } = this.setup
+    try {
+      const outcome = await new Promise<Outcome>((resolve, reject) => {
+        signal.addEventListener('abort', () => (this.start ? void this.interrupt(this.start) : reject(signal.reason)))
+        transact(driver, startSQL, (tx, [row], commitWith) => this.work(tx, row as Start, commitWith)).then(
+          resolve,
+          reject,
+        )
+      }).finally(() => {
+        this.ended = true
+      })
+      if (this.start) await confirmCommit(driver, this.start.xid)
+      return outcome
+    } catch (error) {
+      await Promise.allSettled([this.handling])
+      throw !(error instanceof LeftTransaction) && (await this.handlerHasCommitted())
+        ? new LeftTransaction(error)
+        : error
+    }
+  }
+
+  private async work(tx: Tx, start: Start, commitWith?: (sql: string) => Promise<void>): Promise<Outcome> {
+    const { driver, signal, id, subject } = this.setup
+    signal.throwIfAborted()
+    this.start = start
+    const outcome = await this.handle(tx, start)
+    const [sql, params] = [answerSQL(outcome.declined), [id, subject, outcome.json, start.xid]]
+    // A result may contain sensitive data, so it must not be inlined in the SQL text.
+    if (commitWith && outcome.json === 'null') {
+      await commitWith(`${inline(resumeSQL, [start.role])}; ${inline(sql, params)}`).catch(error => {
+        this.intact = sqlState(error) !== failedTransaction
+        explain(error)
+      })
+    } else {
+      await resume(driver, tx, start)
+      this.intact = true
+      await query<unknown>(driver, tx, sql, params).catch(explain)
+    }
+    return outcome
+  }
+
+  private async handle(tx: Tx, start: Start): Promise<Outcome> {
+    const { driver, signal, handler } = this.setup
+    try {
+      const outcome = await new Promise<Outcome>((resolve, reject) => {
+        if (driver.revokesTx) signal.addEventListener('abort', () => reject(signal.reason))
+        this.handling = handler(tx)
+        this.handling.then(resolve, reject)
+      })
+      signal.throwIfAborted()
+      return outcome
+    } catch (error) {
+      // The handler may still be running, so it keeps its role.
+      const [check] = await Promise.allSettled([driver.query(tx, startSQL, [])])
+      const left =
+        check.status === 'fulfilled' ? check.value[0]?.xid !== start.xid : sqlState(check.reason) === noTransaction
+      throw left ? new LeftTransaction(error) : error
+    }
+  }
+
+  private async handlerHasCommitted(): Promise<boolean> {
+    if (!this.start || this.intact) return false
+    try {
+      return (await statusOf(this.setup.driver, this.start.xid)) === 'committed'
+    } catch (error) {
+      this.setup.warn('the job has lost its connection, and counts as rolled back', error)
+      return false
+    }
+  }
+
+  /** A rollback has to wait for a running statement, so this cancels the statement, and eventually ends its session. */
+  private async interrupt({ xid }: Start): Promise<void> {
+    const { driver, source, warn } = this.setup
+    for (let round = 1; driver.revokesTx; round++) {
+      await sleep(500 * round, undefined, { ref: false })
+      if (this.ended) return
+      // The session's default role may lack the privilege that its login role has.
+      const sql = `SELECT set_config('role', 'none', true), pg_${round < 3 ? 'cancel' : 'terminate'}_backend(pid)::text
+        FROM pg_stat_activity WHERE backend_xid = $1::text::xid8::xid`
+      const sent = source.queryBesidePool ? source.queryBesidePool(sql, [xid]) : ask(driver, sql, [xid])
+      await sent.catch(error =>
+        warn('cannot interrupt the statement of a job that has timed out or was cancelled', error),
+      )
+    }
+  }
+}

@@ -1,0 +1,148 @@
+// Opens each supported library as an application would. A process loads only the library that it uses.
+import assert from 'node:assert/strict'
+import type { Database } from 'jetbox'
+import pg from 'pg'
+import type postgresJs from 'postgres'
+
+export interface Library<Tx = unknown, Db = unknown> {
+  db: Database<Tx & Db, Db>
+  /** What the application uses outside of transactions. */
+  root: Db
+  /** Runs a statement through the library's own API. */
+  execute(tx: Tx, sql: string): PromiseLike<unknown>
+  /** Runs work in a nested transaction, if the library has them. */
+  nest?(tx: Tx, work: (inner: Tx) => Promise<void>): Promise<void>
+  close(): Promise<unknown>
+}
+
+const library = <Tx extends Db, Db>(db: Database<Tx, Db>, rest: NoInfer<Omit<Library<Tx, Db>, 'db'>>): Library => ({
+  db,
+  ...rest,
+})
+
+async function onPostgresJs(client: postgresJs.Sql): Promise<Library> {
+  const root = (await import('drizzle-orm/postgres-js')).drizzle(client)
+  const db = (await import('jetbox/drizzle')).drizzle(root)
+  return library(db, {
+    root,
+    execute: (tx, sql) => tx.execute(sql),
+    nest: (tx, work) => tx.transaction(work),
+    close: () => client.end(),
+  })
+}
+
+export const libraries: Record<string, (connectionString: string, max: number) => Promise<Library>> = {
+  async pg(connectionString, max) {
+    const root = new pg.Pool({ connectionString, max })
+    const db = (await import('jetbox/pg')).postgres(root)
+    return library(db, { root, execute: (tx, sql) => tx.query(sql), close: () => root.end() })
+  },
+  async drizzle(connectionString, max) {
+    const root = (await import('drizzle-orm/node-postgres')).drizzle(new pg.Pool({ connectionString, max }))
+    const db = (await import('jetbox/drizzle')).drizzle(root)
+    return library(db, {
+      root,
+      execute: (tx, sql) => tx.execute(sql),
+      nest: (tx, work) => tx.transaction(work),
+      close: () => root.$client.end(),
+    })
+  },
+  // Without a backoff of zero, the connections that the tests break would stay closed for many seconds.
+  'drizzle-postgres3': async (url, max) =>
+    onPostgresJs((await import('postgres')).default(url, { max, backoff: () => 0 })),
+  'drizzle-postgres4': async (url, max) =>
+    onPostgresJs((await import('postgres4')).default(url, { max, backoff: () => 0 }) as never),
+  async kysely(connectionString, max) {
+    const { CamelCasePlugin, Kysely, ParseJSONResultsPlugin, PostgresDialect, sql } = await import('kysely')
+    const pool = new pg.Pool({ connectionString, max })
+    const plugins = [new CamelCasePlugin(), new ParseJSONResultsPlugin()]
+    const root = new Kysely({ dialect: new PostgresDialect({ pool }), plugins })
+    const db = (await import('jetbox/kysely')).kysely(root, pool)
+    return library(db, { root, execute: (tx, text) => sql.raw(text).execute(tx), close: () => pool.end() })
+  },
+  async knex(connectionString, max) {
+    const root = (await import('knex')).default({ client: 'pg', connection: connectionString, pool: { min: 0, max } })
+    const db = (await import('jetbox/knex')).knex(root)
+    return library(db, {
+      root,
+      execute: (tx, sql) => tx.raw(sql),
+      nest: (tx, work) => tx.transaction(work),
+      close: () => root.destroy(),
+    })
+  },
+  async typeorm(url, poolSize) {
+    const { DataSource } = await import('typeorm')
+    const root = new DataSource({ type: 'postgres', url, poolSize })
+    const db = (await import('jetbox/typeorm')).typeorm(root)
+    await root.initialize()
+    return library(db, {
+      root,
+      execute: (tx, sql) => tx.query(sql),
+      nest: (tx, work) => tx.transaction(work),
+      close: () => root.destroy(),
+    })
+  },
+  async sequelize(url, max) {
+    const { Sequelize } = await import('sequelize')
+    const root = new Sequelize(url, { pool: { max }, logging: false })
+    const db = (await import('jetbox/sequelize')).sequelize(root)
+    return library(db, {
+      root,
+      execute: (transaction, sql) => root.query(sql, { transaction }),
+      nest: (transaction, work) => root.transaction({ transaction }, work),
+      close: () => root.close(),
+    })
+  },
+  async prisma7(connectionString, max) {
+    const [{ PrismaClient }, { PrismaPg }] = [await import('./generated/client.js'), await import('@prisma/adapter-pg')]
+    // The adapter must lift these limits.
+    const transactionOptions = { timeout: 1, maxWait: 1 }
+    const root = new PrismaClient({ adapter: new PrismaPg({ connectionString, max }), transactionOptions }).$extends({})
+    const db = (await import('jetbox/prisma')).prisma(root)
+    return library(db, {
+      root,
+      execute: (tx, sql) => tx.$executeRawUnsafe(sql),
+      nest: (tx, work) => tx.$transaction(work),
+      close: () => root.$disconnect(),
+    })
+  },
+  async prisma6(connectionString, max) {
+    const { PrismaClient, PrismaPg } = await import('./prisma6/index.js')
+    const root = new PrismaClient({ adapter: new PrismaPg({ connectionString, max }) })
+    const db = (await import('jetbox/prisma')).prisma(root)
+    return library(db, { root, execute: (tx, sql) => tx.$executeRawUnsafe(sql), close: () => root.$disconnect() })
+  },
+}
+
+/** An adapter that a user has written, with only the two required methods. */
+export function ownAdapter(
+  connect: () => Promise<pg.ClientBase & { release?(): void }>,
+): Database<pg.ClientBase, pg.ClientBase | pg.Pool> {
+  return {
+    query: async (db, sql, params) => (await db.query(sql, params)).rows,
+    async transaction(work) {
+      const client = await connect()
+      try {
+        await client.query('BEGIN ISOLATION LEVEL READ COMMITTED')
+        const result = await work(client)
+        await client.query('COMMIT')
+        return result
+      } catch (error) {
+        await client.query('ROLLBACK')
+        throw error
+      } finally {
+        client.release?.()
+      }
+    },
+  }
+}
+
+export async function open(name = '', max = 10, connectionString = process.env.DATABASE_URL ?? ''): Promise<Library> {
+  if (libraries[name]) return libraries[name](connectionString, max)
+  assert.equal(name, 'own')
+  const root = new pg.Pool({ connectionString, max })
+  return library(
+    ownAdapter(() => root.connect()),
+    { root, execute: (tx, sql) => tx.query(sql), close: () => root.end() },
+  )
+}
