@@ -241,6 +241,7 @@ func connect(t *testing.T, db *pgx.ConnConfig) *pgx.Conn {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = conn.Close(t.Context()) }) // the database is dropped next
+	change(t, conn, `SET idle_session_timeout = 0`)   // the connection waits while the test migrates, which takes long on a busy machine
 	return conn
 }
 

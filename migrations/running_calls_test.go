@@ -12,9 +12,8 @@ import (
 )
 
 // unusedByTheLatestRelease lists the functions that the latest release has only for the daemons of the release before it.
-const unusedByTheLatestRelease = `ARRAY['jetbox.known(text, uuid[], date[])', 'jetbox.open_session(uuid, text, text)',
-	'jetbox.record_for_others(text, uuid[], date[])', 'jetbox.release_for_old_worker()', 'jetbox.take_over(text, text)',
-	'jetbox.wake(text, text, int)', 'jetbox.without_paused(uuid[])']`
+const unusedByTheLatestRelease = `ARRAY['jetbox.pauses(text, text)', 'jetbox.set_pause(text, text, timestamptz, text[])',
+	'jetbox.adopt_pause(text, text, timestamptz, text[])', 'jetbox.unhandled_pause(text, text)', 'jetbox.pause_subjects(jetbox.consumer)']`
 
 // A function that waits for a lock of the migration continues afterwards with its old body, and may call any other function.
 func TestUp_KeepsEveryFunctionOfTheLatestReleaseCallable(t *testing.T) {

@@ -15,7 +15,7 @@ func TestAwait_NamesWhatAMessageWaitsFor(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	soon, late, never := now.Add(time.Minute), now.Add(time.Hour), now.AddDate(10, 0, 0)
-	full := []deadletter.Attempt{{Error: "full"}}
+	full := []deadletter.Attempt{{Error: "full", Kind: deadletter.Deferred}}
 	healthy := func() holdups.Facts {
 		return holdups.Facts{
 			At: now, Outbox: outbox.Status{Leader: "r"},
