@@ -38,6 +38,28 @@ func (h holdup) errorKey() string {
 	return ""
 }
 
+// Label says in a word or two what kind of problem this is.
+func (h holdup) Label() string {
+	switch h.Check {
+	case holdups.DeadLetters:
+		return "Needs attention"
+	case holdups.OneError, holdups.HandlerWaits:
+		return "Failing"
+	case holdups.RelayPaused, holdups.ConsumerPaused, holdups.SubjectPaused:
+		return "Paused"
+	case holdups.HeldKey, holdups.Locked, holdups.Missed, holdups.RuleWithoutConsumer:
+		return "Blocked"
+	case holdups.Limited, holdups.Behind, holdups.Growing, holdups.SharedQueue:
+		return "Backlog"
+	case holdups.HandlerSlow:
+		return "Slow"
+	}
+	if h.Level == holdups.Stopped {
+		return "Stopped"
+	}
+	return "Warning"
+}
+
 // Tone returns the style in which the problem's severity level is displayed.
 func (h holdup) Tone() string {
 	if h.Level == holdups.Stopped {

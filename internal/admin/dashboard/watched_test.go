@@ -62,7 +62,7 @@ func listen(t *testing.T, i *installation, b *browser) {
 	if got := i.request("POST", "/pause", nil); got.code != http.StatusSeeOther {
 		t.Fatalf("pause = %d", got.code)
 	}
-	says("Stopped: The relay is paused")
+	says("Paused: The relay is paused")
 	i.request("POST", "/resume", nil)
 	says("No problems found.")
 
