@@ -41,8 +41,8 @@ func TestMessageStatus_SaysWhatAMessageWaitsFor(t *testing.T) {
 	wait(t, db, "k", "x", "due_at", now, turn, now)
 	for name, tt := range map[string]struct{ id, want string }{
 		"behind a dead letter":    {wait(t, db, "o.>", "1", "due_at", now), "a dead letter with the same key: redrive or discard " + letter},
-		"second of its key":       {second, "an earlier message with the same key"},
-		"third of its key":        {wait(t, db, "o.>", "2", "due_at", now), "2 earlier messages with the same key"},
+		"second of its key":       {second, "an earlier job with the same key"},
+		"third of its key":        {wait(t, db, "o.>", "2", "due_at", now), "2 earlier jobs with the same key"},
 		"first of its key":        {wait(t, db, "o.>", "3", "due_at", now), "its turn"},
 		"of no key":               {wait(t, db, "o.>", "", "due_at", now), "its turn"},
 		"for its time":            {wait(t, db, "o.>", "2", "due_at", later, "unique_key", "'u'"), "its time"},

@@ -15,9 +15,9 @@ import (
 
 type benchCommand struct {
 	Relay        benchLoad   `cmd:"" help:"Measure the relay's throughput, compared with publishing directly to NATS." example:"jetbox bench relay"`
-	Worker       benchLoad   `cmd:"" help:"Measure the throughput of each kind of handler, compared with one transaction per message, and the cost of ordering and limits." example:"jetbox bench worker"`
+	Worker       benchLoad   `cmd:"" help:"Measure the throughput of each kind of handler, compared with one transaction per job, and the cost of ordering and limits." example:"jetbox bench worker"`
 	E2E          benchE2E    `cmd:"" name:"e2e" help:"Measure end-to-end throughput, and latency at a fixed rate, from the INSERT to the handler's commit." example:"jetbox bench e2e"`
-	Subscription benchE2E    `cmd:"" help:"Measure the throughput and latency of events from another database, compared with local messages." example:"jetbox bench subscription"`
+	Subscription benchE2E    `cmd:"" help:"Measure the throughput and latency of events from another database, compared with local jobs." example:"jetbox bench subscription"`
 	Up           benchLoad   `cmd:"" help:"Measure jetbox up with its embedded NATS server, compared with an external server and with an in-memory stream." example:"jetbox bench up"`
 	Cost         benchCost   `cmd:"" help:"Measure the statements and CPU time per job at 5, 50 and 500 jobs per second, with jetbox up and a SQL handler." example:"jetbox bench cost"`
 	Insert       benchInsert `cmd:"" help:"Measure INSERTs into the outbox, compared with a plain table." example:"jetbox bench insert"`
@@ -37,7 +37,7 @@ type benchFlags struct {
 
 type benchLoad struct {
 	benchFlags
-	Messages int `default:"200000" help:"Number of messages per round."`
+	Messages int `default:"200000" help:"Number of jobs per round."`
 	Size     int `default:"128" help:"Payload size in bytes."`
 }
 
@@ -48,7 +48,7 @@ func (c benchLoad) Run(ctx context.Context, w console, verb *kong.Context) error
 type benchE2E struct {
 	benchLoad
 	Duration time.Duration `default:"10s" help:"Duration of each round at the fixed rate."`
-	Rate     int           `default:"1000" help:"Number of messages to insert per second."`
+	Rate     int           `default:"1000" help:"Number of jobs to insert per second."`
 }
 
 func (c benchE2E) Run(ctx context.Context, w console, verb *kong.Context) error {
@@ -87,8 +87,8 @@ type benchPages struct {
 	benchFlags
 	Size     int           `default:"128" help:"Payload size in bytes."`
 	Duration time.Duration `default:"1m" help:"How long to simulate viewers of the dashboard."`
-	Rate     int           `default:"1000" help:"Number of messages to process per second."`
-	History  int           `default:"10000000" help:"Number of messages in the outbox and the inbox. Ten million need 8 GB of disk space."`
+	Rate     int           `default:"1000" help:"Number of jobs to process per second."`
+	History  int           `default:"10000000" help:"Number of jobs in the outbox and the inbox. Ten million need 8 GB of disk space."`
 }
 
 func (c benchPages) Run(ctx context.Context, w console) error {

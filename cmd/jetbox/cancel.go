@@ -23,7 +23,7 @@ type cancelCommand struct {
 	filterFlags
 	confirmFlags
 	Config string      `placeholder:"FILE" help:"Configuration file from which to read the name of the worker's consumer (JETBOX_CONFIG; default jetbox.yaml, if it exists)."`
-	IDs    []uuid.UUID `arg:"" optional:"" name:"id" help:"The IDs of the messages."`
+	IDs    []uuid.UUID `arg:"" optional:"" name:"id" help:"The IDs of the jobs."`
 }
 
 func (c cancelCommand) Run(ctx context.Context, w console) error {
@@ -37,9 +37,9 @@ func (c cancelCommand) Run(ctx context.Context, w console) error {
 	}
 	switch filtered := !c.isZero() || c.All; {
 	case len(c.IDs) > 0 && (filtered || c.DryRun):
-		return mistakes{errors.New("message IDs cannot be combined with a filter, --all or --dry-run")}
+		return mistakes{errors.New("job IDs cannot be combined with a filter, --all or --dry-run")}
 	case len(c.IDs) == 0 && !filtered:
-		return mistakes{errors.New("specify message IDs, a filter such as --subject or --key, or --all")}
+		return mistakes{errors.New("specify job IDs, a filter such as --subject or --key, or --all")}
 	case filtered:
 		return c.with(ctx, w, func(conn *pgx.Conn) error { return c.cancelMatches(ctx, w, conn, file.ConsumerName()) })
 	}
@@ -50,13 +50,13 @@ func (c cancelCommand) Run(ctx context.Context, w console) error {
 			state, wrongState := errors.AsType[*operator.StateError](err)
 			switch {
 			case wrongState && state.Status.Status == message.Unknown:
-				err = fmt.Errorf("no message has the ID %s, or the message is so old that its records have been deleted", id)
+				err = fmt.Errorf("no job has the ID %s, or the job is so old that its records have been deleted", id)
 			case wrongState && state.Status.MergedInto() != "":
-				err = fmt.Errorf("message %s is merged into another message; cancel that message with: %s", id, c.command("cancel "+state.Status.MergedInto()))
+				err = fmt.Errorf("job %s is merged into another job; cancel that job with: %s", id, c.command("cancel "+state.Status.MergedInto()))
 			case wrongState:
-				err = fmt.Errorf("message %s is %s: only an unfinished message can be cancelled", id, state.Status.State)
+				err = fmt.Errorf("job %s is %s: only an unfinished job can be cancelled", id, state.Status.State)
 			case errors.Is(err, inbox.ErrForgotten):
-				err = fmt.Errorf("message %s is older than the inbox retention, so no worker will run it", id)
+				err = fmt.Errorf("job %s is older than the inbox retention, so no worker will run it", id)
 			case err == nil:
 				err = c.say(w, map[string]string{"cancelled": id.String()}, "cancelled: "+id.String())
 			}
@@ -92,7 +92,7 @@ func (c cancelCommand) cancelMatches(ctx context.Context, w console, conn *pgx.C
 		case c.DryRun:
 			return c.say(w, cancelledMany{"cancel", true, n}, "would cancel "+messages(n))
 		case n == 0:
-			return c.say(w, cancelledMany{"cancel", false, n}, "no unfinished messages match the filter")
+			return c.say(w, cancelledMany{"cancel", false, n}, "no unfinished jobs match the filter")
 		}
 		if err := confirm(ctx, w, "cancel", n); err != nil {
 			return err
@@ -115,7 +115,7 @@ func (c cancelCommand) cancelMatches(ctx context.Context, w console, conn *pgx.C
 		_, _ = fmt.Fprintf(w.stderr, "cancelling %s\n", messages(n))
 	})
 	if err != nil && ctx.Err() != nil {
-		outcome := "so no message was cancelled, unless the cancellation was already being committed"
+		outcome := "so no job was cancelled, unless the cancellation was already being committed"
 		if n > 0 {
 			outcome = "after it had cancelled " + messages(n)
 		}

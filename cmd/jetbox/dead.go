@@ -26,7 +26,7 @@ type deadCommand struct {
 }
 
 type deadFilter struct {
-	Consumer string `help:"Select only this consumer's dead letters. Use $$relay for messages that the relay could not publish."`
+	Consumer string `help:"Select only this consumer's dead letters. Use $$relay for jobs that the relay could not publish."`
 	Reason   string `aliases:"error" help:"Select only dead letters whose reason, as shown by dead list, contains this text. --error is an alias."`
 	contentFlags
 }
@@ -82,7 +82,7 @@ func (c deadListCommand) Run(ctx context.Context, w console) error {
 
 type deadShowCommand struct {
 	operatorFlags
-	ID uuid.UUID `arg:"" help:"The message's ID, a UUID."`
+	ID uuid.UUID `arg:"" help:"The job's ID, a UUID."`
 }
 
 func (c deadShowCommand) Run(ctx context.Context, w console) error {
@@ -96,7 +96,7 @@ func (c deadShowCommand) Run(ctx context.Context, w console) error {
 			return err
 		}
 		if len(letters) == 0 {
-			return fmt.Errorf("message %s is not a dead letter", c.ID)
+			return fmt.Errorf("job %s is not a dead letter", c.ID)
 		}
 		return show(c.outputFlags, w, "CONSUMER\tDETAILS", letters, describe)
 	})
@@ -109,7 +109,7 @@ SELECT array_agg(coalesce((SELECT r.runs_as FROM jetbox.renamed_job r WHERE r.me
 // releases did with the final job of a batch that took many days.
 func currentIDs(ctx context.Context, conn *pgx.Conn, ids ...uuid.UUID) (current []uuid.UUID, err error) {
 	if err := conn.QueryRow(ctx, currentIDsSQL, ids).Scan(&current); err != nil {
-		return nil, fmt.Errorf("look up the message IDs: %w", err)
+		return nil, fmt.Errorf("look up the job IDs: %w", err)
 	}
 	return current, nil
 }
@@ -132,9 +132,9 @@ func describe(l deadletter.Full) string {
 type deadChoice struct {
 	operatorFlags
 	deadFilter
-	IDs    []uuid.UUID `arg:"" optional:"" name:"id" help:"The IDs of the messages."`
+	IDs    []uuid.UUID `arg:"" optional:"" name:"id" help:"The IDs of the jobs."`
 	All    bool        `help:"Select all dead letters that match the filters, or all dead letters if there are no filters."`
-	DryRun bool        `help:"Only print how many messages would be affected."`
+	DryRun bool        `help:"Only print how many jobs would be affected."`
 }
 
 // deadChange describes an operation on the selected dead letters.
@@ -150,7 +150,7 @@ type deadChange struct {
 // change runs d until it has met every letter that has died so far.
 func (c deadChoice) change(ctx context.Context, w console, d deadChange) error {
 	if len(c.IDs) == 0 && c.isZero() && !c.All {
-		return mistakes{errors.New("specify message IDs, filter with --consumer, --subject or --reason, or add --all")}
+		return mistakes{errors.New("specify job IDs, filter with --consumer, --subject or --reason, or add --all")}
 	}
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
 		now, err := database.Clock(ctx, conn)
@@ -208,7 +208,7 @@ func (c deadChoice) strangers(ctx context.Context, conn *pgx.Conn, f deadletter.
 	}
 	for _, id := range f.IDs {
 		if !slices.ContainsFunc(letters, func(l deadletter.Summary) bool { return l.MessageID == id }) {
-			errs = append(errs, fmt.Errorf("message %s is not a dead letter%s", id, narrowed))
+			errs = append(errs, fmt.Errorf("job %s is not a dead letter%s", id, narrowed))
 		}
 	}
 	return errs, nil
@@ -252,13 +252,13 @@ func (d deadChange) repeat(ctx context.Context, w console, conn *pgx.Conn, f dea
 	return done, err
 }
 
-func messages(n int64) string { return words.Count(n, "message", "messages") }
+func messages(n int64) string { return words.Count(n, "job", "jobs") }
 
 type deadRedriveCommand struct {
 	deadChoice
-	SkipFollowed bool `help:"Skip dead letters whose on_dead message was sent. A redrive does not undo that message's effects, such as a refund."`
-	Force        bool `help:"Also redrive messages that arrived with an ID older than the inbox retention. They may already have run."`
-	Yes          bool `help:"Do not ask for confirmation, even if an on_dead message has already been sent."`
+	SkipFollowed bool `help:"Skip dead letters whose on_dead job was sent. A redrive does not undo that job's effects, such as a refund."`
+	Force        bool `help:"Also redrive jobs that arrived with an ID older than the inbox retention. They may already have run."`
+	Yes          bool `help:"Do not ask for confirmation, even if an on_dead job has already been sent."`
 
 	NewPayload *string `placeholder:"JSON" help:"Replace the payload of the one job whose ID is given: JSON, @FILE to read a file, or - to read stdin. The job loses its cursor, but keeps its idempotency key."`
 }
@@ -276,7 +276,7 @@ func (c deadRedriveCommand) Run(ctx context.Context, w console) (err error) {
 	}
 	d := deadChange{verb: "redrive", did: "redriven; to see any that fail again: " + c.command("dead list")}
 	if c.SkipFollowed {
-		d.skips = "their on_dead message was sent, or they cannot be redriven"
+		d.skips = "their on_dead job was sent, or they cannot be redriven"
 	}
 	d.plan = func(ctx context.Context, db *pgx.Conn, f deadletter.Filter) (n deadletter.Count, err error) {
 		f.Unfollowed, f.Force = c.SkipFollowed, c.Force
@@ -286,7 +286,7 @@ func (c deadRedriveCommand) Run(ctx context.Context, w console) (err error) {
 		if n, err = deadletter.CountMatching(ctx, db, f); err != nil || n.Followed == 0 {
 			return n, err
 		}
-		_, _ = fmt.Fprintf(w.stderr, "for %d of %s, the on_dead message was already sent, and a redrive does not undo its effects, such as a refund. To skip these dead letters, add --skip-followed\n",
+		_, _ = fmt.Fprintf(w.stderr, "for %d of %s, the on_dead job was already sent, and a redrive does not undo its effects, such as a refund. To skip these dead letters, add --skip-followed\n",
 			n.Followed, words.Count(n.Letters, "dead letter", "dead letters"))
 		if !w.terminal || c.Yes || c.DryRun { // never prompt in a script
 			return n, nil

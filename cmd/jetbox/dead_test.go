@@ -17,8 +17,8 @@ func TestDead_DryRunCountsWhatWouldChange(t *testing.T) {
 			VALUES (jetbox.uuidv7_at(now() - make_interval(years => $1)), 'w', 'jobs.a', '1', 5, 'no')`, age)
 	}
 	for verb, want := range map[string]struct{ stdout, stderr string }{
-		"redrive": {"would redrive 2 messages\n", "1 of the dead letters remain: they arrived with IDs older than the inbox retention and may already have run: add --force to run them anyway\n"},
-		"discard": {"would discard 3 messages\n", ""},
+		"redrive": {"would redrive 2 jobs\n", "1 of the dead letters remain: they arrived with IDs older than the inbox retention and may already have run: add --force to run them anyway\n"},
+		"discard": {"would discard 3 jobs\n", ""},
 	} {
 		code, stdout, stderr := invoke(t, i.with(nil), "dead", verb, "--all", "--dry-run")
 		if code != exitOK || stdout != want.stdout || stderr != want.stderr {
@@ -28,11 +28,11 @@ func TestDead_DryRunCountsWhatWouldChange(t *testing.T) {
 	if code, _, stderr := invoke(t, i.with(nil), "dead", "redrive", uuid.NewString()); code != exitFailure || !strings.Contains(stderr, "is not a dead letter\n") {
 		t.Errorf("dead redrive of no letter = %d %q, want %d", code, stderr, exitFailure)
 	}
-	if code, stdout, stderr := invoke(t, i.with(nil), "dead", "redrive", "--all"); code != exitOK || !strings.HasPrefix(stdout, "2 messages redriven; ") ||
+	if code, stdout, stderr := invoke(t, i.with(nil), "dead", "redrive", "--all"); code != exitOK || !strings.HasPrefix(stdout, "2 jobs redriven; ") ||
 		!strings.HasPrefix(stderr, "1 of the dead letters remain") {
 		t.Errorf("dead redrive = %d %q %q, want two, and that one stays", code, stdout, stderr)
 	}
-	if got := succeed(t, i.with(nil), "dead", "discard", "--all", "--yes"); got != "1 message discarded\n" {
+	if got := succeed(t, i.with(nil), "dead", "discard", "--all", "--yes"); got != "1 job discarded\n" {
 		t.Errorf("dead discard = %q, want one", got)
 	}
 }
@@ -46,17 +46,17 @@ func TestDead_RedriveTellsWhoseOnDeadMessageWasSent(t *testing.T) {
 	execute(t, i.db, `SELECT jetbox.take_steps('w', ARRAY[message_id], '{true}', '{jobs.refund}', '{NULL}', '{NULL}', '{1}')
 		FROM (SELECT message_id FROM jetbox.dead_letter ORDER BY message_id LIMIT 2) d`)
 	execute(t, i.db, `UPDATE jetbox.dead_letter SET followed = NULL WHERE message_id = (SELECT min(message_id::text)::uuid FROM jetbox.dead_letter)`) // of an earlier version
-	const warning = "for 2 of 3 dead letters, the on_dead message was already sent, and a redrive does not undo its effects, such as a " +
+	const warning = "for 2 of 3 dead letters, the on_dead job was already sent, and a redrive does not undo its effects, such as a " +
 		"refund. To skip these dead letters, add --skip-followed\n"
 	code, stdout, stderr := invoke(t, i.with(nil), "dead", "redrive", "--all", "--dry-run")
-	if code != exitOK || stdout != "would redrive 3 messages\n" || stderr != warning {
+	if code != exitOK || stdout != "would redrive 3 jobs\n" || stderr != warning {
 		t.Errorf("dead redrive --dry-run = %d %q %q, want a warning", code, stdout, stderr)
 	}
-	if code, stdout, stderr := invoke(t, i.with(nil), "dead", "redrive", "--all", "--skip-followed"); code != exitOK || !strings.HasPrefix(stdout, "1 message redriven; ") ||
-		!strings.HasPrefix(stderr, "2 of the dead letters remain: their on_dead message was sent") {
+	if code, stdout, stderr := invoke(t, i.with(nil), "dead", "redrive", "--all", "--skip-followed"); code != exitOK || !strings.HasPrefix(stdout, "1 job redriven; ") ||
+		!strings.HasPrefix(stderr, "2 of the dead letters remain: their on_dead job was sent") {
 		t.Errorf("dead redrive --skip-followed = %d %q %q, want one message, and why two remain", code, stdout, stderr)
 	}
-	if code, stdout, stderr := invoke(t, i.with(nil), "dead", "redrive", "--all"); code != exitOK || !strings.HasPrefix(stdout, "2 messages redriven; ") || !strings.HasPrefix(stderr, "for 2 of 2") {
+	if code, stdout, stderr := invoke(t, i.with(nil), "dead", "redrive", "--all"); code != exitOK || !strings.HasPrefix(stdout, "2 jobs redriven; ") || !strings.HasPrefix(stderr, "for 2 of 2") {
 		t.Errorf("dead redrive = %d %q %q, want the other two, and a warning", code, stdout, stderr)
 	}
 }
@@ -92,7 +92,7 @@ func TestDead_NamesEachMessageThatIsNoLetter(t *testing.T) {
 		execute(t, i.db, `INSERT INTO jetbox.dead_letter (message_id, consumer, subject, payload, attempts, reason)
 			VALUES ($1, 'w', 'jobs.a', '1', 5, 'no') ON CONFLICT DO NOTHING`, letter)
 		code, stdout, stderr := invoke(t, i.with(nil), append([]string{"dead", args[0], one, letter, two}, args[1:]...)...)
-		if code != exitFailure || !strings.Contains(stdout, "1 message") || strings.Contains(stderr, letter) ||
+		if code != exitFailure || !strings.Contains(stdout, "1 job") || strings.Contains(stderr, letter) ||
 			!strings.Contains(stderr, one+" is not a dead letter\n") || !strings.Contains(stderr, two+" is not a dead letter\n") {
 			t.Errorf("dead %s = %d %q %q, want one letter changed and both strangers named", args, code, stdout, stderr)
 		}
@@ -108,10 +108,10 @@ func TestDead_CountsAMessageOnceThoughTwoConsumersHaveItsLetter(t *testing.T) {
 	i := install(t, "")
 	execute(t, i.db, `INSERT INTO jetbox.dead_letter (message_id, consumer, subject, payload, attempts, reason)
 		SELECT $1, consumer, 'jobs.a', '1', 5, 'no' FROM unnest('{a,b}'::text[]) consumer`, uuid.NewString())
-	if got := succeed(t, i.with(nil), "dead", "redrive", "--all", "--dry-run"); !strings.Contains(got, "1 message") {
+	if got := succeed(t, i.with(nil), "dead", "redrive", "--all", "--dry-run"); !strings.Contains(got, "1 job") {
 		t.Errorf("dead redrive --dry-run = %q, want one message", got)
 	}
-	if got := succeed(t, i.with(nil), "dead", "discard", "--all", "--yes"); got != "1 message discarded\n" {
+	if got := succeed(t, i.with(nil), "dead", "discard", "--all", "--yes"); got != "1 job discarded\n" {
 		t.Errorf("dead discard = %q, want one message", got)
 	}
 }
@@ -123,7 +123,7 @@ func TestDead_TakesAPatternForASubject(t *testing.T) {
 	for _, subject := range []string{"jobs.a", "jobs.a.b", "jobsXa", "other"} {
 		execute(t, i.db, `INSERT INTO jetbox.dead_letter (message_id, consumer, subject, payload, attempts, reason) VALUES (jetbox.uuidv7(), 'w', $1, '1', 5, 'no')`, subject)
 	}
-	for subject, want := range map[string]string{"jobs.>": "2 messages", "jobs.*": "1 message", "jobs.a": "1 message", "*": "2 messages", ">": "4 messages", "jobs": "0 messages"} {
+	for subject, want := range map[string]string{"jobs.>": "2 jobs", "jobs.*": "1 job", "jobs.a": "1 job", "*": "2 jobs", ">": "4 jobs", "jobs": "0 jobs"} {
 		if got := succeed(t, i.with(nil), "dead", "redrive", "--subject", subject, "--dry-run"); got != "would redrive "+want+"\n" {
 			t.Errorf("dead redrive --subject %s: %s, want %s", subject, got, want)
 		}

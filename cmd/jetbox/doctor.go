@@ -49,7 +49,7 @@ func commandsWithoutFinalCodes(handlers []config.Handler) (found []doctor.Findin
 	for _, h := range handlers {
 		if len(h.Exec) > 0 && h.FinalCodes == nil {
 			found = append(found, doctor.Finding{
-				Level: doctor.Note, Check: "final_codes", Found: "the handler for " + h.Subject + " does not retry a message if its command " +
+				Level: doctor.Note, Check: "final_codes", Found: "the handler for " + h.Subject + " does not retry a job if its command " +
 					"exits with status 1, as most programs do after an exception",
 				Fix: "add final_codes: [65] to the handler, so that every status other than 65 is retried",
 			})
@@ -134,7 +134,7 @@ func (c doctorCommand) heldUp(ctx context.Context, conn *pgx.Conn, js jetstream.
 	if err == nil {
 		err = facts.ReadActivity(ctx, conn)
 	}
-	if f, is := doctor.Unseen(conn, "blocked or delayed messages", err); is {
+	if f, is := doctor.Unseen(conn, "blocked or delayed jobs", err); is {
 		return []doctor.Finding{f}, nil
 	}
 	if err != nil {
@@ -157,8 +157,8 @@ func (c doctorCommand) heldUp(ctx context.Context, conn *pgx.Conn, js jetstream.
 	repairs, err := operator.ReadRepairs(ctx, conn)
 	for _, p := range repairs {
 		found = append(found, doctor.Finding{
-			Level: doctor.Warning, Check: "published_again", Found: "the relay republished messages in the last 24 hours: " + repaired(p),
-			Fix: "no action is needed, because inboxes ignore duplicates; unless you changed NATS_URL, find out why the messages were lost",
+			Level: doctor.Warning, Check: "published_again", Found: "the relay republished jobs in the last 24 hours: " + repaired(p),
+			Fix: "no action is needed, because inboxes ignore duplicates; unless you changed NATS_URL, find out why the jobs were lost",
 		})
 	}
 	return found, err
@@ -172,7 +172,7 @@ func changes(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, declar
 	}
 	for _, line := range lines {
 		found = append(found, doctor.Finding{
-			Level: doctor.Change, Check: "streams", Found: "a relay that starts with these settings " + line, Fix: "no action is needed, and no message will be lost",
+			Level: doctor.Change, Check: "streams", Found: "a relay that starts with these settings " + line, Fix: "no action is needed, and no job will be lost",
 		})
 	}
 	return found

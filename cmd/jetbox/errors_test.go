@@ -77,7 +77,7 @@ func TestErrors_AreGroupedByTypeAndMessageWithoutNumbersAndIDs(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("groups = %q, want %q", got, want)
 	}
-	wantAll(t, "the dry run", succeed(t, i.with(nil), "dead", "redrive", "--dry-run", "--error", "KeyError: order N, charge ch_N, request N"), "2 messages")
+	wantAll(t, "the dry run", succeed(t, i.with(nil), "dead", "redrive", "--dry-run", "--error", "KeyError: order N, charge ch_N, request N"), "2 jobs")
 	if log := worker.stderr.String(); strings.Contains(log, "KeyError") || strings.Contains(log, "views.py") {
 		t.Errorf("the worker's log quotes a response:\n%s", log)
 	}

@@ -27,7 +27,7 @@ type operatorFlags struct {
 func (f operatorFlags) with(ctx context.Context, w console, fn func(*pgx.Conn) error) error {
 	return f.connected(ctx, w, func(conn *pgx.Conn) error {
 		if err := migrations.Check(ctx, conn); database.IsForbidden(err) {
-			return mistakes{fmt.Errorf("role %s does not have the privilege to read messages: use a member of jetbox_operator (%w)", conn.Config().User, err)}
+			return mistakes{fmt.Errorf("role %s does not have the privilege to read jobs: use a member of jetbox_operator (%w)", conn.Config().User, err)}
 		} else if err != nil {
 			return err
 		}

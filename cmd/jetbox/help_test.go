@@ -90,3 +90,21 @@ func TestCompletion_KnowsVerbsFlagsAndWords(t *testing.T) {
 		}
 	}
 }
+
+func TestHelp_ListsEveryCommandInTheGroupsOfTheReferenceOnOneScreen(t *testing.T) {
+	t.Parallel()
+	_, text, _ := invoke(t, nil, "--help")
+	if lines := strings.Split(strings.TrimSpace(text), "\n"); len(lines) > 50 || slices.ContainsFunc(lines, func(l string) bool { return len(l) > 80 }) {
+		t.Errorf("the help exceeds 50 lines of 80 characters:\n%s", text)
+	}
+	for _, c := range parser(t).Model.Children {
+		if strings.Contains(text, "\n  "+c.Name+" ") == c.Hidden {
+			t.Errorf("commandGroups must list %s unless it is hidden", c.Name)
+		}
+	}
+	for _, group := range commandGroups {
+		if row := "| `jetbox " + strings.ReplaceAll(group.names, " ", "`, `jetbox ") + "` |"; !strings.Contains(readPage(t, "docs/reference.md"), row) {
+			t.Errorf("docs/reference.md lacks the group %s", row)
+		}
+	}
+}

@@ -47,10 +47,10 @@ func TestCancel_ChangesNothingUntilItIsConfirmed(t *testing.T) {
 		args []string
 		want string
 	}{
-		{[]string{"--key", "odd"}, "would cancel 3 messages and needs confirmation: add --yes"},
+		{[]string{"--key", "odd"}, "would cancel 3 jobs and needs confirmation: add --yes"},
 		{[]string{"--subject", "jobs.a", "--key", "", "--yes"}, "--key is empty"},
 		{[]string{"--subject", "jobs.a", "--until", "0001-01-01T00:00:00Z", "--yes"}, "--until is the zero time"},
-		{[]string{"--yes"}, "specify message IDs, a filter"},
+		{[]string{"--yes"}, "specify job IDs, a filter"},
 		{[]string{"--status", "done", "--yes"}, "have already ended"},
 	} {
 		if code, _, stderr := invoke(t, i.with(nil), append([]string{"cancel"}, c.args...)...); code != exitUsage || !strings.Contains(stderr, c.want) {
@@ -63,13 +63,13 @@ func TestCancel_ChangesNothingUntilItIsConfirmed(t *testing.T) {
 			console{environ: []string{"DATABASE_URL=" + i.with(nil)["DATABASE_URL"]}, stdin: strings.NewReader(line), stdout: &out, stderr: &out, terminal: true})
 		return out.String()
 	}
-	if got := answer("\n"); !strings.Contains(got, "This will cancel 3 messages") || !strings.Contains(got, "nothing was changed") {
+	if got := answer("\n"); !strings.Contains(got, "This will cancel 3 jobs") || !strings.Contains(got, "nothing was changed") {
 		t.Errorf("cancel without an answer = %q", got)
 	}
-	if got := answer("y\n"); !strings.Contains(got, "cancelled 3 messages") {
+	if got := answer("y\n"); !strings.Contains(got, "cancelled 3 jobs") {
 		t.Errorf("cancel with the answer y = %q", got)
 	}
-	if got := succeed(t, i.with(nil), "cancel", "--all", "--dry-run"); got != "would cancel 2 messages\n" {
+	if got := succeed(t, i.with(nil), "cancel", "--all", "--dry-run"); got != "would cancel 2 jobs\n" {
 		t.Errorf("cancel --all --dry-run = %q, want the two other jobs", got)
 	}
 	id := strings.Fields(strings.Split(succeed(t, i.with(nil), "list", "--status", "cancelled"), "\n")[1])[0]
@@ -113,10 +113,10 @@ func TestCancel_StopsAndEndsItsPauseWhenItIsInterrupted(t *testing.T) {
 			if err := command.Process.Signal(sig); err != nil {
 				t.Fatal(err)
 			}
-			if err := command.Wait(); err == nil || !strings.Contains(out.String(), "no message was cancelled") {
+			if err := command.Wait(); err == nil || !strings.Contains(out.String(), "no job was cancelled") {
 				t.Errorf("the interrupted command = %v %q, want it to fail and say that nothing was cancelled", err, &out)
 			}
-			if got := succeed(t, i.with(nil), "cancel", "--key", "odd", "--dry-run"); pauses() > 0 || got != "would cancel 3 messages\n" {
+			if got := succeed(t, i.with(nil), "cancel", "--key", "odd", "--dry-run"); pauses() > 0 || got != "would cancel 3 jobs\n" {
 				t.Errorf("the interrupted command left %d pauses; afterwards: %s", pauses(), got)
 			}
 		})
@@ -261,7 +261,7 @@ func TestFilter_FindsAJobByItsEndpointsResponse(t *testing.T) {
 			INSERT INTO jetbox.dead_letter (message_id, consumer, subject, reason, errors)
 			SELECT message_id, 'w', subject, 'http billing: answered 500', jsonb_build_array(jsonb_build_object('error', error)) FROM failed WHERE id <= 2)
 		INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'w', 1, error, now() + '1 hour' FROM failed WHERE id > 2`)
-	for command, want := range map[string]string{"dead redrive --dry-run": "1 ", "retry --dry-run": "2 messages", "cancel --dry-run": "2 messages"} {
+	for command, want := range map[string]string{"dead redrive --dry-run": "1 ", "retry --dry-run": "2 jobs", "cancel --dry-run": "2 jobs"} {
 		if got := succeed(t, i.with(nil), append(strings.Fields(command), "--error", "500: odd ledger")...); !strings.Contains(got, want) {
 			t.Errorf("%s = %q, want %q", command, got, want)
 		}

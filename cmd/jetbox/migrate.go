@@ -5,10 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/jetboxhq/jetbox/internal/wait"
+	"github.com/jetboxhq/jetbox/internal/words"
 	"github.com/jetboxhq/jetbox/migrations"
 )
 
@@ -32,11 +35,11 @@ func (c migrateUpCommand) Run(ctx context.Context, w console) error {
 	if err != nil {
 		return err
 	}
-	return migrateUp(ctx, w, db, true)
+	return migrateUp(ctx, w, db)
 }
 
-// migrateUp says which files it applies, and of a new schema only if list is true, because those are all.
-func migrateUp(ctx context.Context, w console, db *pgx.ConnConfig, list bool) error {
+// migrateUp migrates db. It lists the files of an upgrade, but not those of a first installation.
+func migrateUp(ctx context.Context, w console, db *pgx.ConnConfig) error {
 	before, err := migrations.Status(ctx, db)
 	if err != nil {
 		return err
@@ -48,16 +51,36 @@ func migrateUp(ctx context.Context, w console, db *pgx.ConnConfig, list bool) er
 	if notice != "" {
 		_, _ = fmt.Fprintln(w.stderr, notice)
 	}
-	if _, err := migrations.Up(ctx, db); err != nil {
+	if err := migrateWithProgress(ctx, w, db); err != nil {
 		return err
 	}
 	isNew := !slices.ContainsFunc(before, func(m migrations.Migration) bool { return m.Applied })
 	for _, m := range before {
-		if !m.Applied && (!isNew || list) {
+		if !m.Applied && !isNew {
 			_, _ = fmt.Fprintln(w.stderr, "applied", m.File)
 		}
 	}
 	_, err = fmt.Fprintf(w.stderr, "the database is at schema version %d\n", migrations.Latest())
+	return err
+}
+
+// migrateWithProgress prints a line every five seconds until the migration has ended.
+func migrateWithProgress(ctx context.Context, w console, db *pgx.ConnConfig) error {
+	var reporting sync.WaitGroup
+	defer reporting.Wait()
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	reporting.Go(func() {
+		for began := time.Now(); wait.Sleep(ctx, 5*time.Second); {
+			line := "still migrating after " + words.Span(time.Since(began))
+			list, _ := migrations.Status(ctx, db) // without the list, the line omits the file
+			if i := slices.IndexFunc(list, func(m migrations.Migration) bool { return !m.Applied }); i >= 0 {
+				line += fmt.Sprintf(": %s, file %d of %d", list[i].File, i+1, len(list))
+			}
+			_, _ = fmt.Fprintln(w.stderr, line)
+		}
+	})
+	_, err := migrations.Up(ctx, db)
 	return err
 }
 

@@ -68,10 +68,10 @@ func TestShow_TellsTheWholeLifeOfAMessage(t *testing.T) {
 		t.Errorf("dead show = %s, want payload and both attempts", got)
 	}
 	execute(t, i.db, repairedSQL)
-	if got := succeed(t, v, "dead", "redrive", "--reason", "no route", "--dry-run"); got != "would redrive 1 message\n" {
+	if got := succeed(t, v, "dead", "redrive", "--reason", "no route", "--dry-run"); got != "would redrive 1 job\n" {
 		t.Errorf("dry run = %q, want one", got)
 	}
-	if got := succeed(t, v, "dead", "redrive", "--reason", "no route"); !strings.HasPrefix(got, "1 message redriven; ") {
+	if got := succeed(t, v, "dead", "redrive", "--reason", "no route"); !strings.HasPrefix(got, "1 job redriven; ") {
 		t.Errorf("redrive = %q, want one", got)
 	}
 	testenv.Eventually(t, "the end", func() bool {
@@ -106,7 +106,7 @@ func TestDead_DiscardsOnlyWhatWasChosen(t *testing.T) {
 			t.Errorf("jetbox %v = %d %q, want %d", args, code, stderr, exitUsage)
 		}
 	}
-	if got := succeed(t, i.with(nil), "dead", "discard", "--subject", "jobs.1", "--yes"); got != "125 messages discarded\n" {
+	if got := succeed(t, i.with(nil), "dead", "discard", "--subject", "jobs.1", "--yes"); got != "125 jobs discarded\n" {
 		t.Errorf("discard = %q, want 125", got)
 	}
 	if n := one[int](t, i.db, `SELECT count(*) FROM jetbox.dead_letter WHERE subject = 'jobs.0'`); n != 125 {
@@ -121,7 +121,7 @@ func TestDead_RedrivesWhatComesAfterManyRefusals(t *testing.T) {
 	execute(t, i.db, `INSERT INTO jetbox.dead_letter (message_id, consumer, subject, payload, reason, died_at)
 		SELECT jetbox.uuidv7(), 'worker', CASE n WHEN 0 THEN 'jobs.a' ELSE 'jobs. a' END, '1', 'broken', now() - (n + 1) * interval '1 hour'
 		FROM generate_series(0, 120) n`)
-	if got := succeed(t, i.with(nil), "dead", "redrive", "--all"); !strings.HasPrefix(got, "1 message redriven; ") {
+	if got := succeed(t, i.with(nil), "dead", "redrive", "--all"); !strings.HasPrefix(got, "1 job redriven; ") {
 		t.Errorf("redrive = %q, want the good one", got)
 	}
 }
@@ -285,10 +285,10 @@ func TestStatus_TellsWhetherAnyoneWorks(t *testing.T) {
 func TestShow_OfAnUnknownMessageSaysSo(t *testing.T) {
 	t.Parallel()
 	i := install(t, "")
-	if code, _, stderr := invoke(t, i.with(nil), "show", uuid.NewString()); code != exitFailure || !strings.Contains(stderr, "no message has the ID") {
+	if code, _, stderr := invoke(t, i.with(nil), "show", uuid.NewString()); code != exitFailure || !strings.Contains(stderr, "no job has the ID") {
 		t.Errorf("show = %d %q, want %d", code, stderr, exitFailure)
 	}
-	if code, _, stderr := invoke(t, vars{"DATABASE_URL": somewhere}, "show", "17"); code != exitUsage || !strings.Contains(stderr, "is not a message ID") {
+	if code, _, stderr := invoke(t, vars{"DATABASE_URL": somewhere}, "show", "17"); code != exitUsage || !strings.Contains(stderr, "is not a job ID") {
 		t.Errorf("show = %d %q, want %d", code, stderr, exitUsage)
 	}
 	if code, _, stderr := invoke(t, vars{"JETBOX_DATA_DIR": filepath.Join(t.TempDir(), "x")}, "dead", "list"); code != exitUsage || !strings.Contains(stderr, "no jetbox up is running") {
@@ -322,7 +322,7 @@ func TestSchedule_RunsPausesAndCancelsWhatRepeats(t *testing.T) {
 	wants("0 3 * * * Europe/Berlin  -         on", "list")
 	wants("paused: nightly", "pause", "nightly")
 	wants("-         paused", "list")
-	wants("sent: nightly, as message ", "run", "nightly") // even now
+	wants("sent: nightly, as job ", "run", "nightly") // even now
 	if got := one[string](t, i.db, `SELECT concat_ws(' ', o.payload, o.headers->>'Scheduled-At' > '2026', r.message_id = o.message_id)
 		FROM jetbox.outbox o JOIN jetbox.repeat r USING (subject) WHERE r.name = 'nightly'`); got != `{"days": 1} t t` {
 		t.Errorf("the outbox has %s", got)

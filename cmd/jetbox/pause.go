@@ -21,14 +21,14 @@ import (
 )
 
 type pauseCommand struct {
-	Subject  pauseSubjectCommand  `cmd:"" help:"Pause the messages on a subject. No attempts are counted during the pause, and other subjects keep running." example:"jetbox pause subject jobs.mail --for 2h"`
-	Consumer pauseConsumerCommand `cmd:"" help:"Pause the subjects that a queue has now, or the delivery of messages to another consumer." example:"jetbox pause consumer worker --for 10m"`
+	Subject  pauseSubjectCommand  `cmd:"" help:"Pause the jobs on a subject. No attempts are counted during the pause, and other subjects keep running." example:"jetbox pause subject jobs.mail --for 2h"`
+	Consumer pauseConsumerCommand `cmd:"" help:"Pause the subjects that a queue has now, or the delivery of jobs to another consumer." example:"jetbox pause consumer worker --for 10m"`
 	Relay    pauseRelayCommand    `cmd:"" help:"Stop the relay from publishing." example:"jetbox pause relay --for 10m"`
 }
 
 type resumeCommand struct {
 	Subject  resumeSubjectCommand  `cmd:"" help:"Resume a paused subject." example:"jetbox resume subject jobs.mail"`
-	Consumer resumeConsumerCommand `cmd:"" help:"Resume the delivery of messages to a consumer's workers." example:"jetbox resume consumer worker"`
+	Consumer resumeConsumerCommand `cmd:"" help:"Resume the delivery of jobs to a consumer's workers." example:"jetbox resume consumer worker"`
 	Relay    resumeRelayCommand    `cmd:"" help:"Resume publishing by the relay." example:"jetbox resume relay"`
 }
 

@@ -19,7 +19,7 @@ import (
 type resumeSubjectCommand struct {
 	operatorFlags
 	Pattern string  `arg:"" help:"A subject, or a pattern such as 'jobs.mail.>'."`
-	Key     *string `placeholder:"KEY" help:"Only the messages with this key."`
+	Key     *string `placeholder:"KEY" help:"Only the jobs with this key."`
 }
 
 type pauseSubjectCommand struct {
@@ -112,7 +112,7 @@ func warnIfUnaccepted(ctx context.Context, w console, conn *pgx.Conn, pattern st
 		accepted = append(accepted, streams.FromPattern(t)...)
 	}
 	if !streams.Overlap(accepted, []string{pattern}) {
-		_, _ = fmt.Fprintf(w.stderr, "warning: no stream accepts %s, so this pause affects no messages: check the spelling\n", pattern)
+		_, _ = fmt.Fprintf(w.stderr, "warning: no stream accepts %s, so this pause affects no jobs: check the spelling\n", pattern)
 	} else if len(handled) > 0 && !streams.Overlap(handled, []string{pattern}) {
 		_, _ = fmt.Fprintf(w.stderr, "warning: no worker has a handler for %s: check the spelling\n", pattern)
 	}

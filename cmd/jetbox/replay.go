@@ -15,11 +15,11 @@ import (
 
 type replayCommand struct {
 	operatorFlags
-	Since  string `placeholder:"TIME" help:"Replay the messages published since this time, such as 2026-11-22T10:00:00Z, or 90m for 90 minutes ago. A stream that was added after that time receives all of its messages that are still in the outbox."`
+	Since  string `placeholder:"TIME" help:"Replay the jobs published since this time, such as 2026-11-22T10:00:00Z, or 90m for 90 minutes ago. A stream that was added after that time receives all of its jobs that are still in the outbox."`
 	FromID int64  `name:"from-id" placeholder:"ID" help:"Replay from the batch that contains this id in jetbox.outbox."`
 	Batch  int64  `hidden:"" help:"Deprecated: use --since. Replay from this batch, if there is only one stream."`
-	DryRun bool   `help:"Only print how many messages would be affected."`
-	Yes    bool   `help:"Confirm the replay. Workers skip messages that they have already processed, but other consumers of the stream receive them again."`
+	DryRun bool   `help:"Only print how many jobs would be affected."`
+	Yes    bool   `help:"Confirm the replay. Workers skip jobs that they have already processed, but other consumers of the stream receive them again."`
 }
 
 func (c replayCommand) Run(ctx context.Context, w console) error {
@@ -28,7 +28,7 @@ func (c replayCommand) Run(ctx context.Context, w console) error {
 		return mistakes{err}
 	}
 	if !c.Yes && !c.DryRun {
-		return mistakes{errors.New("replay publishes messages again: add --yes to confirm, or --dry-run to preview")}
+		return mistakes{errors.New("replay publishes jobs again: add --yes to confirm, or --dry-run to preview")}
 	}
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
 		r, err := c.replay(ctx, conn, from)

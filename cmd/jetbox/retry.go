@@ -16,7 +16,7 @@ type retryCommand struct {
 	operatorFlags
 	filterFlags
 	confirmFlags
-	IDs []uuid.UUID `arg:"" optional:"" name:"id" help:"The IDs of the messages."`
+	IDs []uuid.UUID `arg:"" optional:"" name:"id" help:"The IDs of the jobs."`
 }
 
 // retried is the JSON output of jetbox retry.
@@ -35,7 +35,7 @@ func (c retryCommand) Run(ctx context.Context, w console) error {
 		return err
 	}
 	if len(c.IDs) == 0 && c.isZero() && !c.All {
-		return mistakes{errors.New("specify message IDs, a filter such as --error or --subject, or add --all")}
+		return mistakes{errors.New("specify job IDs, a filter such as --error or --subject, or add --all")}
 	}
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
 		f, err := c.filter(ctx, conn)
@@ -51,7 +51,7 @@ func (c retryCommand) Run(ctx context.Context, w console) error {
 				return c.say(w, done, "would retry "+messages(done.Messages)+" now")
 			}
 			if done.Messages == 0 {
-				return c.say(w, done, "no matching messages are waiting for a retry")
+				return c.say(w, done, "no matching jobs are waiting for a retry")
 			}
 			if err := confirm(ctx, w, "retry", done.Messages); err != nil {
 				return err
@@ -63,10 +63,10 @@ func (c retryCommand) Run(ctx context.Context, w console) error {
 		}
 		done.Messages, done.Gone = int64(did.Messages), int64(did.Gone)
 		if done.Messages+done.Gone == 0 && len(c.IDs) > 0 {
-			_, _ = fmt.Fprintf(w.stderr, "none of these messages is waiting for a retry; to see the state of the first: %s\n", c.command("show "+c.IDs[0].String()))
+			_, _ = fmt.Fprintf(w.stderr, "none of these jobs is waiting for a retry; to see the state of the first: %s\n", c.command("show "+c.IDs[0].String()))
 		}
 		if done.Gone > 0 {
-			_, _ = fmt.Fprintf(w.stderr, "%s no longer in the outbox, and will be retried at the original time\n", words.Count(done.Gone, "message is", "messages are"))
+			_, _ = fmt.Fprintf(w.stderr, "%s no longer in the outbox, and will be retried at the original time\n", words.Count(done.Gone, "job is", "jobs are"))
 		}
 		return c.say(w, done, messages(done.Messages)+" queued for an immediate retry, in addition to any that were already due; to check for pauses and new failures: "+c.command("status"))
 	})

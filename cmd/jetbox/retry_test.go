@@ -15,10 +15,10 @@ func TestRetry_SaysHowManyMessagesItTries(t *testing.T) {
 		t.Errorf("retry = %d %q, want it to ask which messages", code, stderr)
 	}
 	for _, tt := range []struct{ args, want string }{
-		{"--error billing.example --dry-run", "would retry 2 messages now\n"},
-		{"--error billing.example", "2 messages queued for an immediate retry, "},
-		{"--all", "1 message queued for an immediate retry, "},
-		{"--all", "0 messages queued for an immediate retry, "},
+		{"--error billing.example --dry-run", "would retry 2 jobs now\n"},
+		{"--error billing.example", "2 jobs queued for an immediate retry, "},
+		{"--all", "1 job queued for an immediate retry, "},
+		{"--all", "0 jobs queued for an immediate retry, "},
 	} {
 		if got := succeed(t, i.with(nil), append([]string{"retry"}, strings.Fields(tt.args)...)...); !strings.HasPrefix(got, tt.want) {
 			t.Errorf("retry %s = %q, want %q", tt.args, got, tt.want)

@@ -36,33 +36,33 @@ const (
 // cli is every verb. An example is shown by the verb's --help.
 type cli struct {
 	Up           upCommand           `cmd:"" help:"Run the relay, a worker and the jobs API in one process. It starts its own Postgres and NATS unless you provide URLs." example:"jetbox up --http-addr 127.0.0.1:9000"`
-	Demo         demoCommand         `cmd:"" help:"Kill the relay, workers and NATS under load, then count lost and duplicated effects." example:"jetbox demo --json"`
-	Bench        benchCommand        `cmd:"" help:"Benchmark the relay, the worker, end-to-end delivery, INSERTs, large outboxes or the dashboard on this machine."`
-	Relay        relayCommand        `cmd:"" help:"Publish the messages of committed transactions." example:"jetbox relay --database-url postgres://relay@db/app --nats-url nats://nats:4222"`
-	Worker       workerCommand       `cmd:"" help:"Run handlers, and commit the effect of each message exactly once." example:"jetbox worker --config jetbox.yaml"`
-	API          apiCommand          `cmd:"" name:"api" help:"Serve the jobs API, which accepts jobs over HTTP and returns their results." example:"jetbox api --http-addr 127.0.0.1:8080 --default-subject jobs.default"`
+	Demo         demoCommand         `cmd:"" help:"Kill processes under load, and count lost or repeated effects." example:"jetbox demo --json"`
+	Bench        benchCommand        `cmd:"" help:"Run benchmarks on this machine."`
+	Relay        relayCommand        `cmd:"" help:"Publish the jobs of committed transactions." example:"jetbox relay --database-url postgres://relay@db/app --nats-url nats://nats:4222"`
+	Worker       workerCommand       `cmd:"" help:"Run handlers, and commit the effect of each job exactly once." example:"jetbox worker --config jetbox.yaml"`
+	API          apiCommand          `cmd:"" name:"api" help:"Serve the jobs API and the dashboard. The API accepts jobs over HTTP and returns their results." example:"jetbox api --http-addr 127.0.0.1:8080 --default-subject jobs.default"`
 	Token        tokenCommand        `cmd:"" help:"Create, list and revoke tokens for the jobs API."`
-	Status       statusCommand       `cmd:"" help:"Show the number of waiting, processed and dead messages, the state of the relay and workers, and any problems." example:"jetbox status --watch"`
-	Stats        statsCommand        `cmd:"" help:"Show how many jobs each handler has finished and failed, and how long they waited and ran. Percentiles are estimates, and the backlog is sampled once a minute." example:"jetbox stats --since 24h"`
+	Status       statusCommand       `cmd:"" help:"Show job counts, running processes and current problems." example:"jetbox status --watch"`
+	Stats        statsCommand        `cmd:"" help:"Show statistics for each handler. They say how many jobs it has finished and failed, and how long they waited and ran. Percentiles are estimates, and the backlog is sampled once a minute." example:"jetbox stats --since 24h"`
 	Health       healthCommand       `cmd:"" help:"Check whether the jetbox process on this machine is ready. The exit code is 0 if it is, and 1 otherwise." example:"jetbox health --http-addr 127.0.0.1:8080"`
-	Tail         tailCommand         `cmd:"" help:"Show messages in real time as they are published, processed or dead-lettered. Press Ctrl-C to stop." example:"jetbox tail 'jobs.>'"`
+	Tail         tailCommand         `cmd:"" help:"Follow jobs as they are published, finish or die. Press Ctrl-C to stop." example:"jetbox tail 'jobs.>'"`
 	List         listCommand         `cmd:"" help:"List the jobs that match a filter, newest first." example:"jetbox list --subject jobs.email --status retrying"`
-	Show         showCommand         `cmd:"" help:"Show the status and history of one message." example:"jetbox show 01890a5d-ac96-774b-bcce-b302099a8057"`
-	Errors       errorsCommand       `cmd:"" help:"Group the jobs that are being retried, and the dead letters, by handler and error." example:"jetbox errors --json"`
-	Retry        retryCommand        `cmd:"" help:"Retry failed messages now instead of waiting for their next attempt." example:"jetbox retry --error billing.example"`
+	Show         showCommand         `cmd:"" help:"Show the status and history of one job." example:"jetbox show 01890a5d-ac96-774b-bcce-b302099a8057"`
+	Errors       errorsCommand       `cmd:"" help:"Group retrying jobs and dead letters by handler and error." example:"jetbox errors --json"`
+	Retry        retryCommand        `cmd:"" help:"Retry failed jobs without waiting for their next attempt." example:"jetbox retry --error billing.example"`
 	Dead         deadCommand         `cmd:"" help:"List, redrive or discard dead letters."`
-	Send         sendCommand         `cmd:"" help:"Enqueue one message." example:"jetbox send jobs.echo '{\"hello\": \"world\"}' --wait 5s"`
-	Cancel       cancelCommand       `cmd:"" help:"Cancel messages by ID or by filter. If a message is running, its handler is stopped and its transaction is rolled back." example:"jetbox cancel 01890a5d-ac96-774b-bcce-b302099a8057"`
-	Schedule     scheduleCommand     `cmd:"" help:"List, run, pause and cancel cron schedules and scheduled messages."`
-	Replay       replayCommand       `cmd:"" help:"Republish messages that are still in the outbox." example:"jetbox replay --since 1h --dry-run"`
-	Pause        pauseCommand        `cmd:"" help:"Pause a subject, a consumer or the relay. Messages are kept until it is resumed."`
+	Send         sendCommand         `cmd:"" help:"Enqueue one job." example:"jetbox send jobs.echo '{\"hello\": \"world\"}' --wait 5s"`
+	Cancel       cancelCommand       `cmd:"" help:"Cancel jobs by ID or by filter. If a job is running, its handler is stopped and its transaction is rolled back." example:"jetbox cancel 01890a5d-ac96-774b-bcce-b302099a8057"`
+	Schedule     scheduleCommand     `cmd:"" help:"List, run, pause and cancel cron schedules and scheduled jobs."`
+	Replay       replayCommand       `cmd:"" help:"Republish jobs that are still in the outbox." example:"jetbox replay --since 1h --dry-run"`
+	Pause        pauseCommand        `cmd:"" help:"Pause a subject, a consumer or the relay. Jobs are kept until it is resumed."`
 	Resume       resumeCommand       `cmd:"" help:"Resume a paused subject, consumer or relay."`
 	Stream       streamCommand       `cmd:"" help:"Recreate streams on disk after NATS has lost its files."`
-	Subscription subscriptionCommand `cmd:"" help:"List the subscriptions to other services' events, or accept a gap in one."`
+	Subscription subscriptionCommand `cmd:"" help:"List the subscriptions to other services, or accept a gap."`
 	Doctor       doctorCommand       `cmd:"" help:"Check the settings, Postgres and NATS for problems. The exit code is 0 if there are none, 1 for warnings and 2 for errors." example:"jetbox doctor --json"`
-	Migrate      migrateCommand      `cmd:"" help:"Create or update the jetbox schema in a database, or show its version."`
+	Migrate      migrateCommand      `cmd:"" help:"Create or update the jetbox schema, or show its version."`
 	Version      versionCommand      `cmd:"" help:"Show the version of this binary." example:"jetbox version --json"`
-	Completion   completionCommand   `cmd:"" help:"Print a line for your shell's startup file that enables completion of commands and flags." example:"jetbox completion bash"`
+	Completion   completionCommand   `cmd:"" help:"Set up shell completion. This prints a line for your shell's startup file." example:"jetbox completion bash"`
 	Complete     completeCommand     `cmd:"" hidden:"" help:"Print completions. The shell calls this command."`
 }
 
@@ -132,7 +132,7 @@ func readID(ctx *kong.DecodeContext, target reflect.Value) error {
 	}
 	id, err := uuid.Parse(text)
 	if err != nil {
-		return fmt.Errorf("%q is not a message ID, such as 01890a5d-ac96-774b-bcce-b302099a8057", text)
+		return fmt.Errorf("%q is not a job ID, such as 01890a5d-ac96-774b-bcce-b302099a8057", text)
 	}
 	target.Set(reflect.ValueOf(id))
 	return nil
@@ -146,18 +146,6 @@ func readDuration(ctx *kong.DecodeContext, target reflect.Value) error {
 	d, err := typed.Duration(text)
 	target.SetInt(int64(d))
 	return err
-}
-
-// help adds the verb's example to what kong knows to say.
-func help(options kong.HelpOptions, ctx *kong.Context) error {
-	if err := kong.DefaultHelpPrinter(options, ctx); err != nil {
-		return err
-	}
-	if verb := ctx.Selected(); verb != nil && verb.Tag.Has("example") {
-		_, err := fmt.Fprintf(ctx.Stdout, "\nExample:\n  %s\n", verb.Tag.Get("example"))
-		return err
-	}
-	return nil
 }
 
 // mistakes are what a person has to correct, a line for each.

@@ -19,18 +19,18 @@ import (
 )
 
 type scheduleCommand struct {
-	List   scheduleListCommand `cmd:"" help:"List cron schedules, and scheduled messages in the order in which they are due." example:"jetbox schedule list --subject jobs.email"`
-	Run    scheduleChange      `cmd:"" help:"Run a schedule or a scheduled message now." example:"jetbox schedule run nightly-report"`
-	Move   scheduleMoveCommand `cmd:"" help:"Move a scheduled message to another time. It keeps its ID." example:"jetbox schedule move 01890a5d-ac96-774b-bcce-b302099a8057 2h"`
+	List   scheduleListCommand `cmd:"" help:"List cron schedules, and scheduled jobs in the order in which they are due." example:"jetbox schedule list --subject jobs.email"`
+	Run    scheduleChange      `cmd:"" help:"Run a schedule or a scheduled job now." example:"jetbox schedule run nightly-report"`
+	Move   scheduleMoveCommand `cmd:"" help:"Move a scheduled job to another time. It keeps its ID." example:"jetbox schedule move 01890a5d-ac96-774b-bcce-b302099a8057 2h"`
 	Pause  scheduleChange      `cmd:"" help:"Pause schedules. Runs that fall in the pause are skipped." example:"jetbox schedule pause nightly-report"`
 	Resume scheduleChange      `cmd:"" help:"Resume paused schedules, starting with their next scheduled run." example:"jetbox schedule resume nightly-report"`
-	Cancel scheduleChange      `cmd:"" help:"Remove schedules, or cancel scheduled messages." example:"jetbox schedule cancel nightly-report"`
+	Cancel scheduleChange      `cmd:"" help:"Remove schedules, or cancel scheduled jobs." example:"jetbox schedule cancel nightly-report"`
 }
 
 type scheduleListCommand struct {
 	operatorFlags
 	Subject string       `help:"List only entries on this subject."`
-	Limit   config.Count `default:"100" help:"Maximum number of entries to list. The limit applies separately to schedules and to scheduled messages."`
+	Limit   config.Count `default:"100" help:"Maximum number of entries to list. The limit applies separately to schedules and to scheduled jobs."`
 }
 
 func (c scheduleListCommand) Run(ctx context.Context, w console) error {
@@ -64,7 +64,7 @@ func scheduleLine(of any) string {
 
 type scheduleMoveCommand struct {
 	operatorFlags
-	ID   uuid.UUID `arg:"" help:"The message's ID, a UUID."`
+	ID   uuid.UUID `arg:"" help:"The job's ID, a UUID."`
 	Time string    `arg:"" help:"The new time: a duration from now, such as 2h or 30d, or a time such as 2027-03-01T09:00:00Z."`
 }
 
@@ -83,7 +83,7 @@ func (c scheduleMoveCommand) Run(ctx context.Context, w console) error {
 		}
 		err = operator.Reschedule(ctx, conn, actor(), c.ID, at)
 		if _, wrongState := errors.AsType[*operator.StateError](err); wrongState {
-			return fmt.Errorf("message %s is not scheduled, or has already been enqueued", c.ID)
+			return fmt.Errorf("job %s is not scheduled, or has already been enqueued", c.ID)
 		} else if err != nil {
 			return err
 		}
@@ -93,7 +93,7 @@ func (c scheduleMoveCommand) Run(ctx context.Context, w console) error {
 
 type scheduleChange struct {
 	operatorFlags
-	Names []string `arg:"" name:"name" help:"Names of schedules. The run and cancel commands also accept IDs of scheduled messages."`
+	Names []string `arg:"" name:"name" help:"Names of schedules. The run and cancel commands also accept IDs of scheduled jobs."`
 }
 
 func (c scheduleChange) Run(ctx context.Context, w console, verb *kong.Context) error {
@@ -103,13 +103,13 @@ func (c scheduleChange) Run(ctx context.Context, w console, verb *kong.Context) 
 			done, sent, err := changeSchedule(ctx, conn, verb.Selected().Name, name)
 			switch _, wrongState := errors.AsType[*operator.StateError](err); {
 			case errors.Is(err, outbox.ErrNotScheduled), wrongState:
-				err = fmt.Errorf("message %s is not scheduled, or has already been enqueued", name)
+				err = fmt.Errorf("job %s is not scheduled, or has already been enqueued", name)
 			case errors.Is(err, operator.ErrNoRepeat):
 				err = fmt.Errorf("there is no schedule %s; to list the schedules: %s", name, c.command("schedule list"))
 			case errors.Is(err, operator.ErrFromFile):
 				err = fmt.Errorf("schedule %s is defined in jetbox.yaml: remove it there, or pause it", name)
 			case err == nil && sent != uuid.Nil:
-				err = c.say(w, map[string]string{done: name, "id": sent.String()}, done+": "+name+", as message "+sent.String())
+				err = c.say(w, map[string]string{done: name, "id": sent.String()}, done+": "+name+", as job "+sent.String())
 			case err == nil:
 				err = c.say(w, map[string]string{done: name}, done+": "+name)
 			}

@@ -26,18 +26,18 @@ type sendCommand struct {
 	operatorFlags
 	Subject string            `arg:"" help:"The subject, such as jobs.email."`
 	Payload string            `arg:"" help:"The payload: JSON, @FILE to read a file, or - to read stdin."`
-	Key     string            `help:"Messages with the same key keep their order."`
+	Key     string            `help:"Jobs with the same key keep their order."`
 	Header  map[string]string `mapsep:"none" help:"A header as NAME=VALUE. The flag may be repeated."`
-	In      time.Duration     `help:"Delay the message by this duration, such as 90s."`
+	In      time.Duration     `help:"Delay the job by this duration, such as 90s."`
 	Unique  uniqueFlags       `embed:"" prefix:"unique-"`
-	Wait    time.Duration     `help:"Wait up to this long for the message to be processed, and show its result. The exit code is 1 if it does not succeed in time."`
+	Wait    time.Duration     `help:"Wait up to this long for the job to be processed, and show its result. The exit code is 1 if it does not succeed in time."`
 }
 
 // uniqueFlags leave out a message while another one like it waits.
 type uniqueFlags struct {
-	Key         string        `help:"Merge the message into a waiting message with the same unique key and subject, if there is one."`
-	Wait        time.Duration `help:"How long to delay the message so that later messages with the same unique key can be merged into it."`
-	LongestWait time.Duration `help:"Enable debouncing: each later message with the same unique key replaces the payload and restarts the wait. This flag limits the total wait, measured from the first message."`
+	Key         string        `help:"Merge the job into a waiting job with the same unique key and subject, if there is one."`
+	Wait        time.Duration `help:"How long to delay the job so that later jobs with the same unique key can be merged into it."`
+	LongestWait time.Duration `help:"Enable debouncing: each later job with the same unique key replaces the payload and restarts the wait. This flag limits the total wait, measured from the first job."`
 }
 
 func (c sendCommand) Run(ctx context.Context, w console) error {
@@ -56,7 +56,7 @@ func (c sendCommand) Run(ctx context.Context, w console) error {
 		blind := database.IsForbidden(err) // an application's login, which may enqueue and not look
 		switch {
 		case blind && c.Wait > 0:
-			return mistakes{fmt.Errorf("--wait: role %s may enqueue messages but not read them: omit --wait, or use a member of jetbox_operator", conn.Config().User)}
+			return mistakes{fmt.Errorf("--wait: role %s may enqueue jobs but not read them: omit --wait, or use a member of jetbox_operator", conn.Config().User)}
 		case !blind && err != nil:
 			return err
 		}
@@ -65,11 +65,11 @@ func (c sendCommand) Run(ctx context.Context, w console) error {
 			return err
 		}
 		if blind {
-			return c.say(w, map[string]any{"id": id}, fmt.Sprintf("message %s is enqueued", id))
+			return c.say(w, map[string]any{"id": id}, fmt.Sprintf("job %s is enqueued", id))
 		}
 		s, err := c.report(ctx, w, conn, id)
 		if err != nil {
-			return fmt.Errorf("message %s is enqueued, but its status cannot be read: %w", id, err)
+			return fmt.Errorf("job %s is enqueued, but its status cannot be read: %w", id, err)
 		}
 		return c.judge(s)
 	})
@@ -88,10 +88,10 @@ func (c sendCommand) enqueue(ctx context.Context, conn *pgx.Conn, payload json.R
 		return outbox.Enqueue(ctx, tx, m)
 	})
 	if rule := outbox.BrokenRule(err); rule != "" {
-		return m.ID, mistakes{fmt.Errorf("the outbox rejected the message: %s", rule)}
+		return m.ID, mistakes{fmt.Errorf("the outbox rejected the job: %s", rule)}
 	}
 	if errors.Is(err, database.ErrUnknownOutcome) {
-		err = fmt.Errorf("%w; before you send the message again, check with: %s", err, c.command("show "+m.ID.String()))
+		err = fmt.Errorf("%w; before you send the job again, check with: %s", err, c.command("show "+m.ID.String()))
 	}
 	return m.ID, err
 }
@@ -134,7 +134,7 @@ func notJSON(text []byte, wasTyped bool) error {
 	case err == nil:
 		return nil
 	case len(bytes.TrimSpace(text)) == 0:
-		return errors.New("the payload is empty: to send a message without a payload, use null")
+		return errors.New("the payload is empty: to send a job without a payload, use null")
 	case wasTyped:
 		return fmt.Errorf("the payload is not JSON: %w: in a shell, quote it like '{\"to\": \"ada\"}'", err)
 	case !found:
@@ -157,7 +157,7 @@ func (c sendCommand) report(ctx context.Context, w console, conn *pgx.Conn, id u
 		s, err = message.ReadStatus(ctx, conn, id)
 		if err == nil && !warned && s.WaitsFor != nil && strings.Contains(*s.WaitsFor, "no handler") {
 			warned = true
-			_, err = fmt.Fprintf(w.stderr, "the message is waiting for %s\n", harmless(*s.WaitsFor))
+			_, err = fmt.Fprintf(w.stderr, "the job is waiting for %s\n", harmless(*s.WaitsFor))
 		}
 	}
 	if err != nil {
@@ -178,11 +178,11 @@ func (c sendCommand) judge(s message.Status) error {
 	case c.Wait == 0 || s.Status == message.Done:
 		return nil
 	case s.Ended():
-		return fmt.Errorf("message %s is %s; to see why: %s", s.ID, s.State, c.command("show "+s.ID.String()))
+		return fmt.Errorf("job %s is %s; to see why: %s", s.ID, s.State, c.command("show "+s.ID.String()))
 	}
 	state := string(s.State)
 	if s.WaitsFor != nil {
 		state = "waiting for " + harmless(*s.WaitsFor)
 	}
-	return fmt.Errorf("message %s was not processed within %s (it is %s); to check again: %s", s.ID, c.Wait, state, c.command("show "+s.ID.String()))
+	return fmt.Errorf("job %s was not processed within %s (it is %s); to check again: %s", s.ID, c.Wait, state, c.command("show "+s.ID.String()))
 }

@@ -37,11 +37,11 @@ type daemonFlags struct {
 	HTTPAddr            string `name:"http-addr" placeholder:"127.0.0.1:8080" help:"Address on which to serve /healthz, /readyz and /metrics (HTTP_ADDR)."`
 	LogLevel            string `placeholder:"info" help:"debug, info, warn or error (LOG_LEVEL)."`
 	LogFormat           string `placeholder:"auto" help:"auto, json or text (LOG_FORMAT)."`
-	OutboxRetention     string `placeholder:"24h" help:"How long published messages stay in the outbox (OUTBOX_RETENTION)."`
-	InboxRetention      string `placeholder:"336h" help:"How long the inbox keeps the IDs of processed messages (INBOX_RETENTION)."`
-	AckWait             string `placeholder:"30s" help:"How long NATS waits for an unresponsive worker before it redelivers a message (ACK_WAIT)."`
+	OutboxRetention     string `placeholder:"24h" help:"How long published jobs stay in the outbox (OUTBOX_RETENTION)."`
+	InboxRetention      string `placeholder:"336h" help:"How long the inbox keeps the IDs of processed jobs (INBOX_RETENTION)."`
+	AckWait             string `placeholder:"30s" help:"How long NATS waits for an unresponsive worker before it redelivers a job (ACK_WAIT)."`
 	ShutdownTimeout     string `placeholder:"DURATION" help:"How long to wait for work in progress during a shutdown. The default is 10s for a relay and 25s for a worker (SHUTDOWN_TIMEOUT)."`
-	PublishAfterStandby string `placeholder:"NAME" help:"Publish a message only after the standby with this application_name has written it to disk, so that a failover cannot roll back a published message (PUBLISH_AFTER_STANDBY)."`
+	PublishAfterStandby string `placeholder:"NAME" help:"Publish a job only after the standby with this application_name has written it to disk, so that a failover cannot roll back a published job (PUBLISH_AFTER_STANDBY)."`
 }
 
 // settings are flags, variables and jetbox.yaml as one.
@@ -118,7 +118,7 @@ func (s *settings) use(f daemonFlags, file config.File) {
 	s.wanted, s.queues = file.Worker.Handlers, file.QueueNames()
 	remembers := s.worker.Retention // has to be longer than a message can still come
 	if s.relay.Retention >= remembers {
-		s.note(fmt.Errorf("INBOX_RETENTION is %s and OUTBOX_RETENTION is %s: the inbox retention must be longer, so that replayed messages are recognized as duplicates",
+		s.note(fmt.Errorf("INBOX_RETENTION is %s and OUTBOX_RETENTION is %s: the inbox retention must be longer, so that replayed jobs are recognized as duplicates",
 			remembers, s.relay.Retention))
 	}
 	for _, c := range s.relay.Streams {

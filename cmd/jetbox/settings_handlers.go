@@ -41,7 +41,7 @@ func (s *settings) makeHandlers() {
 			made = made.AnswersInTransaction()
 		}
 		if h.Answers != "later" && h.Timeout > config.Duration(24*time.Hour) {
-			err = errors.Join(err, fmt.Errorf("timeout applies to a single call and must be at most one day: use give_up_after to set how long a message is retried"))
+			err = errors.Join(err, fmt.Errorf("timeout applies to a single call and must be at most one day: use give_up_after to set how long a job is retried"))
 			h.Timeout = 0
 		}
 		if err != nil {

@@ -98,13 +98,13 @@ func (s *settings) foreignStream() []doctor.Finding {
 	}
 	level := doctor.Note
 	found := "the worker consumes stream " + s.worker.Stream + ", which is not declared in this jetbox.yaml. If another database or program publishes to it, " +
-		"each message's effects are committed at most once, but messages can be lost silently if this database is restored or NATS loses its disk"
+		"each job's effects are committed at most once, but jobs can be lost silently if this database is restored or NATS loses its disk"
 	if len(s.relay.Subjects) > 0 {
 		level, found = doctor.Warning, found+", and the ordering and limits in the subjects section do not apply to them"
 	}
 	return []doctor.Finding{{
 		Level: level, Check: "foreign_stream", Found: found,
-		Fix: "to get the same guarantees as for local messages, replace worker.stream with: subscriptions: [{stream: " + s.worker.Stream + ", subjects: [" +
+		Fix: "to get the same guarantees as for local jobs, replace worker.stream with: subscriptions: [{stream: " + s.worker.Stream + ", subjects: [" +
 			cmp.Or(strings.Join(s.handledSubjects(), ", "), "...") + "]}]",
 	}}
 }

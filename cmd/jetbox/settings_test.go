@@ -264,7 +264,7 @@ func TestMigrate_GoesUpAndDownAndSaysWhere(t *testing.T) {
 		args []string
 		want string
 	}{
-		{[]string{"migrate", "up"}, "applied 00018_roles.sql"},
+		{[]string{"migrate", "up"}, "the database is at schema version"},
 		{[]string{"migrate", "up"}, "the database is at schema version"},
 		{[]string{"migrate", "status"}, "applied  00018_roles.sql"},
 		{[]string{"migrate", "down", "--to", "0", "--yes"}, "the database is at version 0"},

@@ -18,7 +18,7 @@ type showCommand struct {
 	operatorFlags
 	natsFlags
 	Config string    `placeholder:"FILE" help:"Configuration file with the streams (JETBOX_CONFIG; default jetbox.yaml, if it exists)."`
-	ID     uuid.UUID `arg:"" help:"The message's ID, a UUID."`
+	ID     uuid.UUID `arg:"" help:"The job's ID, a UUID."`
 }
 
 func (c showCommand) Run(ctx context.Context, w console) error {
@@ -36,7 +36,7 @@ func (c showCommand) Run(ctx context.Context, w console) error {
 			return err
 		}
 		if status.Status == message.Unknown {
-			return fmt.Errorf("no message has the ID %s, or the message is so old that its records have been deleted", c.ID)
+			return fmt.Errorf("no job has the ID %s, or the job is so old that its records have been deleted", c.ID)
 		}
 		if !c.JSON {
 			state := status.State

@@ -197,7 +197,7 @@ func (r statusReport) print(w io.Writer, now time.Time, f upDatabaseFlags, c con
 	writeRows(table, "\nRepublished in the last 24 hours:", r.Repairs, func(p operator.Repair) string {
 		return "  " + clock(&p.At) + "  " + harmless(repaired(p))
 	})
-	writeRows(table, "\nWhat holds messages back:", r.HoldUps, func(h holdups.Holdup) string {
+	writeRows(table, "\nProblems:", r.HoldUps, func(h holdups.Holdup) string {
 		return fmt.Sprintf("  %s %s\n    %s", harmless(h.What), harmless(h.Why), step(h, f, c))
 	})
 	return table.Flush()

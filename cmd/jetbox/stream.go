@@ -10,7 +10,7 @@ import (
 )
 
 type streamCommand struct {
-	Recreate recreateStreamsCommand `cmd:"" help:"Confirm that NATS has lost its files. The temporary in-memory streams are then deleted, and the relay recreates them on disk and republishes their messages." example:"jetbox stream recreate"`
+	Recreate recreateStreamsCommand `cmd:"" help:"Confirm that NATS has lost its files. The temporary in-memory streams are then deleted, and the relay recreates them on disk and republishes their jobs." example:"jetbox stream recreate"`
 	TakeOver takeOverStreamsCommand `cmd:"" help:"Confirm that this database replaces the one that it was copied from. Its daemons then use the original's streams in NATS. Stop the original's daemons first." example:"jetbox stream take-over"`
 }
 
@@ -43,7 +43,7 @@ func (c recreateStreamsCommand) Run(ctx context.Context, w console) error {
 		if len(names) == 0 {
 			return c.say(w, recreated{[]string{}}, "nothing to do: no stream is missing or temporarily kept in memory")
 		}
-		return c.say(w, recreated{names}, "the relay will create "+strings.Join(names, ", ")+" as declared, and republish unfinished messages")
+		return c.say(w, recreated{names}, "the relay will create "+strings.Join(names, ", ")+" as declared, and republish unfinished jobs")
 	})
 }
 

@@ -16,7 +16,7 @@ import (
 
 type tailCommand struct {
 	operatorFlags
-	Subject string `arg:"" optional:"" help:"Show only messages on this subject. It may contain the wildcards * and >."`
+	Subject string `arg:"" optional:"" help:"Show only jobs on this subject. It may contain the wildcards * and >."`
 }
 
 // pattern has tokens with dots between them, the last of which may be >.

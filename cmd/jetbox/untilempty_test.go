@@ -47,7 +47,7 @@ func TestWorker_EndsWhenNoMessageIsLeft(t *testing.T) {
 	v := i.with(nil)
 	v["HTTP_ADDR"] = "127.0.0.1:0"
 	code, _, stderr := invoke(t, v, "worker", "--until-empty")
-	if code != exitOK || !strings.Contains(stderr, "no messages are left") {
+	if code != exitOK || !strings.Contains(stderr, "no jobs are left") {
 		t.Errorf("worker --until-empty = %d %s, want 0", code, stderr)
 	}
 	if n := one[int](t, i.db, `SELECT count(*) FROM jetbox.inbox`); n != 15 {
@@ -167,7 +167,7 @@ func TestWorker_EndsWhenNoMessageIsLeftInAnotherDomain(t *testing.T) {
 	execute(t, i.db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ($1, '5')`, i.prefix+".quick")
 	testenv.Eventually(t, "the relay to make the stream", func() bool { return one[int](t, i.db, `SELECT count(*) FROM jetbox.relay_batch`) > 0 })
 	code, _, stderr := invoke(t, v, "worker", "--until-empty")
-	if n := one[int](t, i.db, `SELECT count(*) FROM jetbox.inbox`); code != exitOK || n != 1 || !strings.Contains(stderr, "no messages are left") {
+	if n := one[int](t, i.db, `SELECT count(*) FROM jetbox.inbox`); code != exitOK || n != 1 || !strings.Contains(stderr, "no jobs are left") {
 		t.Errorf("worker --until-empty = %d after %d messages: %s, want 0 after one", code, n, stderr)
 	}
 }

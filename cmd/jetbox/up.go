@@ -184,7 +184,7 @@ func prepare(ctx context.Context, w console, db *pgxpool.Config) (limit int, err
 	_, err = node.Schema{
 		DB: db, Timeout: postgresTimeout, Limit: &limit,
 		Waiting: func(error) { announceWait(w, db.ConnConfig) },
-		Migrate: func(ctx context.Context, db *pgx.ConnConfig) error { return migrateUp(ctx, w, db, false) },
+		Migrate: func(ctx context.Context, db *pgx.ConnConfig) error { return migrateUp(ctx, w, db) },
 	}.Prepare(ctx)
 	return limit, err
 }

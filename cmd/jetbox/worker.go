@@ -12,7 +12,7 @@ import (
 type workerCommand struct {
 	daemonFlags
 	queueFlags
-	UntilEmpty bool `help:"Exit with code 0 when no messages are left, for tests, CI and Kubernetes Jobs. It does not wait for retries that are more than five minutes away."`
+	UntilEmpty bool `help:"Exit with code 0 when no jobs are left, for tests, CI and Kubernetes Jobs. It does not wait for retries that are more than five minutes away."`
 }
 
 func (c workerCommand) Run(ctx context.Context, w console) error {

@@ -185,7 +185,7 @@ BEGIN
 			WHEN h.waits_for = 'handler' THEN jetbox.explain_unhandled(h.subject)
 			WHEN h.waits_for = 'turn' AND EXISTS (SELECT FROM jetbox.relay_lease l WHERE l.paused_until > now()) THEN 'the relay to be resumed'
 			WHEN h.waits_for = 'turn' THEN coalesce(jetbox.explain_unhandled(h.subject), jetbox.explain_turn(wanted, h.behind))
-			WHEN h.waits_for = 'batch' THEN (SELECT format('%s of the %s messages of its batch', b.total - b.done - b.dead - b.cancelled - b.expired, b.total)
+			WHEN h.waits_for = 'batch' THEN (SELECT format('%s of the %s jobs of its batch', b.total - b.done - b.dead - b.cancelled - b.expired, b.total)
 				FROM jetbox.batch b WHERE b.message_id = wanted)
 		END,
 		CASE WHEN h.waits_for <> 'handler' AND greatest(h.until, pause.until) < now() + interval '1 year' THEN greatest(h.until, pause.until) END -- a longer pause lasts until it is resumed
@@ -213,9 +213,9 @@ BEGIN
 		RETURN CASE
 			WHEN EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = behind AND w.due_at = 'infinity')
 				THEN concat('a dead letter with the same key: ', CASE WHEN jetbox.inbox_covers(jetbox.inbox_day(behind)) THEN 'redrive or ' END, 'discard ', behind)
-			WHEN before = 1 THEN 'an earlier message with the same key'
-			WHEN before > 1000 THEN 'more than 1000 earlier messages with the same key'
-			ELSE format('%s earlier messages with the same key', before)
+			WHEN before = 1 THEN 'an earlier job with the same key'
+			WHEN before > 1000 THEN 'more than 1000 earlier jobs with the same key'
+			ELSE format('%s earlier jobs with the same key', before)
 		END;
 	END IF;
 	RETURN CASE

@@ -115,7 +115,7 @@ func (f File) checkSteps(m *mistakes) {
 				"%s: no stream accepts %s: add it to the subjects of a stream", key, next)
 		}
 		if i := streams.Circle(from, to); i >= 0 {
-			m.of(f.Worker.Handlers[i].at, "handler for "+from[i])(true, "%s: %s forms a cycle, so its messages would never finish", key, to[i])
+			m.of(f.Worker.Handlers[i].at, "handler for "+from[i])(true, "%s: %s forms a cycle, so its jobs would never finish", key, to[i])
 		}
 	}
 }

@@ -68,7 +68,7 @@ func (s *stage) breakRule() error {
 	if s.Break == "" {
 		return nil
 	}
-	s.Say("sabotage  every message is acked before the worker receives it")
+	s.Say("sabotage  every job is acked before the worker receives it")
 	_, err := s.nc.Subscribe("_INBOX_worker.>", func(m *nats.Msg) {
 		if strings.HasPrefix(m.Reply, "$JS.ACK.") {
 			_ = m.Respond([]byte("+ACK"))
@@ -113,14 +113,14 @@ func (s *stage) catch(ctx context.Context, j *job, between string, attempt func(
 		return err == nil, err
 	})
 	if err != nil {
-		return 0, fmt.Errorf("catch %s with messages %s: %w", j.Name, between, err)
+		return 0, fmt.Errorf("catch %s with jobs %s: %w", j.Name, between, err)
 	}
 	err = j.Kill()
 	j.link.Cut()
 	if err != nil {
 		return 0, err
 	}
-	s.Say("SIGKILL   %s, with at least %d messages %s", j.Name, n, between)
+	s.Say("SIGKILL   %s, with at least %d jobs %s", j.Name, n, between)
 	return n, j.Start()
 }
 

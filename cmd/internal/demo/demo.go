@@ -196,7 +196,7 @@ const pendingSQL = `SELECT count(*) FROM jetbox.outbox_status WHERE state = 'pen
 
 // settle waits until no message waits for the relay, and none is in the stream, which is a work queue.
 func (s *stage) settle(ctx context.Context) error {
-	s.Say("settling  no new orders; waiting for the remaining messages")
+	s.Say("settling  no new orders; waiting for the remaining jobs")
 	err := s.whileEffectsCome(ctx, func() (bool, error) {
 		pending, err := s.number(ctx, pendingSQL)
 		if err != nil || pending > 0 {

@@ -49,11 +49,22 @@ func NewLogger(w io.Writer, c LogConfig) (*slog.Logger, error) {
 	if !slices.Contains([]string{"", "auto", "json", "text"}, c.Format) {
 		errs = append(errs, fmt.Errorf("LOG_FORMAT: %q is not auto, json or text", c.Format))
 	}
-	var handler slog.Handler = slog.NewJSONHandler(w, &slog.HandlerOptions{Level: level})
+	var handler slog.Handler = slog.NewJSONHandler(w, &slog.HandlerOptions{Level: level, ReplaceAttr: shorten})
 	if c.Format == "text" || c.Terminal && c.Format != "json" {
-		handler = tint.NewTextHandler(w, &tint.Options{Level: level, TimeFormat: time.TimeOnly, NoColor: c.NoColor || !c.Terminal})
+		handler = tint.NewTextHandler(w, &tint.Options{Level: level, ReplaceAttr: shorten, TimeFormat: time.TimeOnly, NoColor: c.NoColor || !c.Terminal})
 	}
 	return slog.New(handler), errors.Join(errs...)
+}
+
+// shorten truncates a long text or error, so that one error cannot flood the log.
+func shorten(_ []string, a slog.Attr) slog.Attr {
+	const most = 3000
+	if kind := a.Value.Kind(); kind == slog.KindString || kind == slog.KindAny {
+		if text := a.Value.String(); len(text) > most {
+			return slog.String(a.Key, strings.ToValidUTF8(text[:most], "")+"…")
+		}
+	}
+	return a
 }
 
 // NewRegistry returns a registry with the process's own metrics in it.

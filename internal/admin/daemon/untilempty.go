@@ -50,7 +50,7 @@ func (u *UntilEmpty) Run(ctx context.Context) error {
 		now, err := u.look(ctx)
 		switch {
 		case err != nil && ctx.Err() == nil:
-			u.Logger.LogAttrs(ctx, slog.LevelWarn, "counting the remaining messages failed and will be retried", slog.Any("error", err))
+			u.Logger.LogAttrs(ctx, slog.LevelWarn, "counting the remaining jobs failed and will be retried", slog.Any("error", err))
 			u.close()
 			now.mark = ""
 			wait.Sleep(ctx, time.Second)
@@ -60,7 +60,7 @@ func (u *UntilEmpty) Run(ctx context.Context) error {
 			<-ctx.Done()
 		case !now.none() && time.Since(said) > 5*time.Second:
 			said = time.Now()
-			u.Logger.LogAttrs(ctx, slog.LevelInfo, "waiting for the remaining messages", slog.Int64("in_outbox", now.inOutbox), slog.Int64("for_their_turn", now.forTurn),
+			u.Logger.LogAttrs(ctx, slog.LevelInfo, "waiting for the remaining jobs", slog.Int64("in_outbox", now.inOutbox), slog.Int64("for_their_turn", now.forTurn),
 				slog.Int64("in_stream", now.inStream), slog.Int64("begun", now.begun))
 		}
 		before = now
@@ -72,10 +72,10 @@ func (u *UntilEmpty) Run(ctx context.Context) error {
 // say logs which messages remain when the worker stops.
 func (u *UntilEmpty) say(ctx context.Context, l rest) {
 	if l.behindDead+l.forAnswer+l.forAttempt+l.paused+l.forHandler == 0 {
-		u.Logger.LogAttrs(ctx, slog.LevelInfo, "no messages are left")
+		u.Logger.LogAttrs(ctx, slog.LevelInfo, "no jobs are left")
 		return
 	}
-	const text = "none of the remaining messages can run soon: see jetbox status"
+	const text = "none of the remaining jobs can run soon: see jetbox status"
 	u.Logger.LogAttrs(ctx, slog.LevelWarn, text, slog.Int64("behind_dead_letters", l.behindDead), slog.Int64("for_an_answer", l.forAnswer),
 		slog.Int64("for_their_next_attempt", l.forAttempt), slog.Int64("paused", l.paused), slog.Int64("without_a_handler", l.forHandler))
 }

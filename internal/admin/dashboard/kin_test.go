@@ -24,6 +24,6 @@ func TestDashboard_LeadsFromAMemberOfABatchToItsLastMessageWhichSaysHowFarItIs(t
 			testenv.Eventually(t, path+" to say "+text, func() bool { return strings.Contains(i.request("GET", path, nil).body, text) })
 		}
 	}
-	says("/messages/"+last.String(), "jobs.report", "Waiting for 3 of the 4 messages of its batch", `<progress value="25" max="100"`, "1 of 4 finished")
+	says("/messages/"+last.String(), "jobs.report", "Waiting for 3 of the 4 jobs of its batch", `<progress value="25" max="100"`, "1 of 4 finished")
 	says("/messages/"+member.String(), "Member of", `<a href="`+last.String()+`">the batch that precedes jobs.report</a>`)
 }

@@ -26,10 +26,10 @@ func TestDashboard_ShowsWhatWaitsForItsTurn(t *testing.T) {
 		}
 	}
 	says("/jobs/"+first.String(), `"status":"queued"`, `"next":{"for":"attempt 2 of 5","at":"20`)
-	says("/jobs/"+second.String(), `"status":"queued"`, `"next":{"for":"an earlier message with the same key"}`)
-	says("/", "Ordering and limits", "in order, 10 concurrently", `<td role="cell" class="waits">an earlier message with the same key</td>`, "retrying")
+	says("/jobs/"+second.String(), `"status":"queued"`, `"next":{"for":"an earlier job with the same key"}`)
+	says("/", "Ordering and limits", "in order, 10 concurrently", `<td role="cell" class="waits">an earlier job with the same key</td>`, "retrying")
 	says("/messages/"+first.String(), "Received its turn", "Attempt 1 failed", "Retry now")
-	says("/messages/"+second.String(), "Held back", "Waiting for an earlier message with the same key")
+	says("/messages/"+second.String(), "Held back", "Waiting for an earlier job with the same key")
 	if got := i.request("GET", "/messages/"+second.String(), nil).body; strings.Contains(got, "Published to NATS") {
 		t.Error("the message waits, and its page says that it is published")
 	}

@@ -87,7 +87,7 @@ func (f *findings) encryption(conn *pgx.Conn) {
 	_, encrypted := wire.(*tls.Conn)
 	if remote, network := wire.RemoteAddr().(*net.TCPAddr); network {
 		f.note(!encrypted && !remote.IP.IsLoopback(), Warning, "tls",
-			"the connection to "+remote.IP.String()+" is not encrypted, so an eavesdropper can read every message",
+			"the connection to "+remote.IP.String()+" is not encrypted, so an eavesdropper can read every job",
 			"add sslmode=verify-full and sslrootcert to DATABASE_URL")
 	}
 }

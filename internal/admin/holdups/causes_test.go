@@ -194,7 +194,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.exec(`ALTER ROLE ` + login + ` NOLOGIN`)
 			l.exec(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1`, login)
 			l.enqueue("jobs.a", 2)
-		}, holdups.WorkerStuck, []string{"A worker for jobs.a has received messages, but is not running any.", "2 jobs are waiting", "rejected connection to Postgres", "Check the worker's log"}},
+		}, holdups.WorkerStuck, []string{"A worker for jobs.a has received jobs, but is not running any.", "2 jobs are waiting", "rejected connection to Postgres", "Check the worker's log"}},
 		"an open transaction has answered a job that has not started": {func(l *lab) {
 			l.relay()
 			l.enqueue("jobs.a", 1)

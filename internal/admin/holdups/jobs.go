@@ -137,7 +137,7 @@ func (f Facts) noWorker(s subject) Holdup {
 	case s.consumer == nil || s.Unhandled || !f.hasWorker(*s.consumer):
 		return f.withWorkerReports(h, s)
 	case s.Lingering && f.isIdle(*s.consumer):
-		h.Check, h.What = WorkerStuck, "A worker for "+s.Subject+" has received messages, but is not running any."
+		h.Check, h.What = WorkerStuck, "A worker for "+s.Subject+" has received jobs, but is not running any."
 		h.Next, h.Command = "Check the worker's log for an error, such as a rejected connection to Postgres", ""
 		return h
 	}

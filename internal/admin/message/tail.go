@@ -97,7 +97,7 @@ func (t *Tail) sent(ctx context.Context) (list []Passing, err error) {
 		if len(rows) > 0 {
 			at = rows[0].PublishedAt
 		}
-		list = append(list, Passing{At: at, What: Skipped, Text: fmt.Sprintf("%d earlier messages were published (too many to show)", skipped)})
+		list = append(list, Passing{At: at, What: Skipped, Text: fmt.Sprintf("%d earlier jobs were published (too many to show)", skipped)})
 	}
 	for _, r := range rows {
 		list = append(list, Passing{At: r.PublishedAt, What: Sent, ID: &r.MessageID, Subject: r.Subject, Text: fmt.Sprintf("batch %d", r.Batch)})
@@ -134,7 +134,7 @@ func (t *Tail) ended(ctx context.Context) ([]Passing, error) {
 	}
 	fresh := t.unseen(list)
 	if len(done) == tailRows && len(fresh) == len(list) {
-		fresh = append(fresh, Passing{At: done[tailRows-1].ProcessedAt, What: Skipped, Text: "more messages finished (too many to show)"})
+		fresh = append(fresh, Passing{At: done[tailRows-1].ProcessedAt, What: Skipped, Text: "more jobs finished (too many to show)"})
 	}
 	return fresh, nil
 }
