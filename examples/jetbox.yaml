@@ -123,6 +123,8 @@ worker:
   #     role: app_worker # run the function with this role's privileges instead of the worker's
   #     own_transaction: true # each message runs in a transaction of its own; by default many share one
   #     give_up_after: 3d # retry a failing message for this long, instead of up to max_attempts times
+  #     retry_delay: 10s # the delay before the first retry of this handler
+  #     max_retry_delay: 1h # the delay doubles up to this value
   #   - subject: jobs.invoice
   #     http: https://billing.example.com/hook # or http_from_env: BILLING_URL, which reads the URL from that variable
   #     final_statuses: [410, 422] # statuses that are not retried; by default, most 3xx and 4xx
