@@ -53,14 +53,14 @@ func TestWindow_ShrinksUntilCallsStopTimingOut(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
-	e.publishNumbers(32, noKey)
+	e.publishNumbers(8, noKey)
 	var running atomic.Int32
 	cfg := e.config()
-	cfg.Calls, cfg.MaxAttempts = 32, 3
+	cfg.MaxAttempts = 3
 	e.start(cfg, inbox.Handle(e.subject("n"), func(ctx context.Context, _ inbox.Message[int]) (none, error) {
 		running.Add(1)
 		defer running.Add(-1)
-		for left := 200 * time.Millisecond; left > 0; { // the calls share one processor, and each needs 200 ms of it
+		for left := 700 * time.Millisecond; left > 0; { // the calls share one processor, and each needs 700 ms of it
 			began := time.Now()
 			if time.Sleep(10 * time.Millisecond); ctx.Err() != nil {
 				return none{}, ctx.Err()
@@ -70,5 +70,5 @@ func TestWindow_ShrinksUntilCallsStopTimingOut(t *testing.T) {
 		return none{}, nil
 	}).Limit(inbox.Limits{Timeout: 2 * time.Second}))
 	e.eventuallySettled()
-	e.wantCount(32, "finished messages", `SELECT count(*) FROM jetbox.inbox`)
+	e.wantCount(8, "finished messages", `SELECT count(*) FROM jetbox.inbox`)
 }

@@ -83,10 +83,10 @@ func TestMigration_TakesAllTableLocksInAdvance(t *testing.T) {
 	withEachMigrator(t, func(t *testing.T, db *pgx.ConnConfig, migrate func() <-chan error) {
 		conn := connect(t, db)
 		change(t, conn, `
-CREATE TABLE public.existing AS SELECT oid FROM pg_class WHERE relnamespace = 'jetbox'::regnamespace AND relkind IN ('r', 'p', 'v');
+CREATE TABLE public.existing AS SELECT oid, relname FROM pg_class WHERE relnamespace = 'jetbox'::regnamespace AND relkind IN ('r', 'p', 'v');
 CREATE FUNCTION public.check_locks() RETURNS event_trigger LANGUAGE plpgsql AS $$
 DECLARE
-	held CONSTANT text[] := ARRAY(SELECT DISTINCT relation::regclass || CASE WHEN mode = 'AccessExclusiveLock' THEN ' exclusively' ELSE '' END
+	held CONSTANT text[] := ARRAY(SELECT DISTINCT relname || CASE WHEN mode = 'AccessExclusiveLock' THEN ' exclusively' ELSE '' END
 		FROM pg_locks JOIN public.existing ON oid = relation
 		WHERE pid = pg_backend_pid() AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock'));
 	late text;

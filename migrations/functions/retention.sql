@@ -217,7 +217,7 @@ REVOKE EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.out
 	jetbox.drop_week(date), jetbox.look_up_day(uuid) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.keep_inbox() TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.request_retention(text, text[], interval) TO jetbox_worker;
-GRANT EXECUTE ON FUNCTION jetbox.pin_ids(uuid[]) TO jetbox_relay, jetbox_api, jetbox_operator;
+GRANT EXECUTE ON FUNCTION jetbox.pin_ids(uuid[]) TO jetbox_api, jetbox_operator, jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.inbox_weeks() TO jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator, jetbox_producer;
 GRANT EXECUTE ON FUNCTION jetbox.inbox_covers(date), jetbox.inbox_day(uuid), jetbox.id_day(uuid), jetbox.look_up_day(uuid)
 	TO jetbox_relay, jetbox_producer, jetbox_worker, jetbox_api, jetbox_operator;
