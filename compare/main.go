@@ -61,6 +61,7 @@ func main() {
 	flag.Func("rate", "jobs per second at which to measure latency and cost, separated by commas (default 5,50,500)", calls.setRates)
 	flag.DurationVar(&calls.duration, "duration", 5*time.Second, "how long to measure at each rate")
 	ordered := flag.Bool("ordered", false, "measure OnTx with ordered keys instead of comparing jetbox with River")
+	aged := flag.Bool("aged", false, "measure only throughput, and add an inbox with a year of partitions")
 	flag.Parse()
 	if *rounds < 1 || calls.backlog < 0 || int(calls.duration.Seconds()*float64(slices.Min(calls.rates))) < 1 {
 		log.Fatal("-rounds must be positive, -backlog must not be negative, and -duration must be long enough for one job at each -rate")
@@ -68,6 +69,10 @@ func main() {
 	comparisons := []comparison{calls, {
 		title: "transactions", systems: []system{riverTransactions, jetboxTransactions, jetboxShared}, workers: transactions, backlog: calls.backlog / 3,
 	}}
+	if *aged {
+		comparisons[0].systems, comparisons[0].rates = append(calls.systems, afterAYear(jetboxCalls)), nil
+		comparisons[1].systems[2] = afterAYear(jetboxTransactions)
+	}
 	if *ordered {
 		comparisons = []comparison{
 			{title: "unordered and ordered", systems: []system{jetboxShared, jetboxOrdered("1,000 keys", 1000)}, workers: transactions, backlog: calls.backlog / 4},

@@ -107,6 +107,9 @@ func withTrial(ctx context.Context, server *pgxpool.Config, s system, workers in
 		if err := errors.Join(t.produce(ctx, 1000, warmUp), t.await(ctx, warmUp)); err != nil {
 			return err
 		}
+		if _, err := t.db.Exec(ctx, s.setupSQL); err != nil {
+			return err
+		}
 		return do(ctx, t)
 	})
 	return g.Wait()

@@ -33,6 +33,8 @@ type system struct {
 	open func(ctx context.Context, db *pgxpool.Pool, workers int, started func(job)) (queue, error)
 	// doneSQL counts the jobs whose completion is committed.
 	doneSQL string
+	// setupSQL runs once the system has started. It may be empty.
+	setupSQL string
 }
 
 type queue struct {
@@ -156,6 +158,18 @@ INSERT INTO jetbox.outbox (subject, key, payload) SELECT $1, n % $2, payload FRO
 		return q, err
 	}
 	return system{name: name, open: open, doneSQL: jetboxShared.doneSQL}
+}
+
+// afterAYear returns s with an inbox that has 52 older partitions, each with a thousand jobs of another consumer.
+func afterAYear(s system) system {
+	s.name, s.doneSQL, s.setupSQL = "after a year", s.doneSQL+` WHERE day >= current_date - 1`, `
+DO $$ DECLARE week date; BEGIN
+	FOR week IN SELECT min(w) - 7 * generate_series(1, 52) FROM jetbox.inbox_weeks() w LOOP
+		EXECUTE format('CREATE TABLE jetbox.inbox_%s PARTITION OF jetbox.inbox FOR VALUES FROM (%L) TO (%L)', to_char(week, 'YYYYMMDD'), week, week + 7);
+		INSERT INTO jetbox.inbox (message_id, consumer, day, subject) SELECT jetbox.uuidv7_at(week + 1), 'old', week + 1, 'jobs.old' FROM generate_series(1, 1000);
+	END LOOP;
+END $$`
+	return s
 }
 
 // jetboxSystem runs jetbox through package embedded, with the default settings.

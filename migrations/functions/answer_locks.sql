@@ -59,9 +59,11 @@ END $$;
 -- JB005 if Postgres has failed over during a call, because an answer may have been lost together with the handler's changes.
 CREATE OR REPLACE FUNCTION jetbox.exclude_answers(consumer_name text, ids uuid[], lineages text[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '20ms' AS $$
+DECLARE
+	ignored boolean; -- an assignment does not start the executor, as PERFORM would
 BEGIN
 	-- start_using_answers waits for this lock. If the lock is unavailable, jetbox.answer has just been called for the first time.
-	PERFORM pg_try_advisory_xact_lock_shared(hashtext('jetbox.answer')) WHERE NOT jetbox.answers_are_used();
+	ignored := CASE WHEN NOT jetbox.answers_are_used() THEN pg_try_advisory_xact_lock_shared(hashtext('jetbox.answer')) END;
 	IF jetbox.answers_are_used() THEN
 		IF EXISTS (SELECT FROM jetbox.early_results(consumer_name, ids, must_lock => true)) THEN
 			RAISE lock_not_available;

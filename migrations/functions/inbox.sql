@@ -9,21 +9,40 @@
 -- standby yet. So this writes a few bytes to the log: when they are safe, so is
 -- everything before them.
 CREATE OR REPLACE FUNCTION jetbox.commit_durably() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE
+	ignored pg_lsn; -- an assignment does not start the executor, as PERFORM would
 BEGIN
 	IF current_setting('synchronous_commit') IN ('off', 'local') THEN
 		PERFORM set_config('synchronous_commit', 'on', true);
 	END IF;
 	IF TG_TABLE_NAME NOT IN ('scheduled', 'batch') THEN -- no acknowledgement depends on an existing row of these tables
-		PERFORM pg_logical_emit_message(true, 'jetbox', '');
+		ignored := pg_logical_emit_message(true, 'jetbox', '');
 	END IF;
 	RETURN NULL;
 END $$;
 
+-- inbox_days returns the lowest and the highest partition key under which one of ids might be recorded. It uses a loop, because a query
+-- would cost more than the whole function does for a few IDs.
+CREATE OR REPLACE FUNCTION jetbox.inbox_days(ids uuid[]) RETURNS date[] LANGUAGE plpgsql STABLE STRICT AS $$
+DECLARE
+	id uuid;
+	day date;
+	low date;
+	high date;
+BEGIN
+	FOREACH id IN ARRAY ids LOOP
+		day := jetbox.id_day(id);
+		low := least(low, day);
+		high := greatest(high, day);
+	END LOOP;
+	RETURN ARRAY[CASE WHEN low < current_date - 1 OR high > current_date + 1 THEN '-infinity' ELSE low END, high]; -- such an ID may be pinned
+END $$;
+
 -- inbox_facts is a cheap check of which kinds of fact inbox_state might return. Postgres inlines it into the caller's statement.
+-- If days is a variable that holds inbox_days(ids), Postgres does not open the other partitions. NULL means all partitions.
 CREATE OR REPLACE FUNCTION jetbox.inbox_facts(consumer_name text, ids uuid[], days date[])
 RETURNS TABLE (ended uuid[], attempts boolean, answers boolean, cursors boolean, other_consumers boolean) LANGUAGE sql STABLE AS $$
-	SELECT ARRAY (SELECT k.id FROM (SELECT id, jetbox.inbox_day(id) AS day FROM unnest(ids) AS id OFFSET 0) k -- otherwise each partition computes the day again
-			WHERE EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = k.id AND i.day = k.day OFFSET 0)
+	SELECT ARRAY (SELECT i.message_id FROM jetbox.inbox i WHERE i.message_id = ANY (ids) AND i.day BETWEEN coalesce(days[1], '-infinity') AND coalesce(days[2], 'infinity')
 			UNION ALL SELECT d.message_id FROM jetbox.dead_letter d WHERE d.message_id = ANY (ids)) AS ended,
 		EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids)) AS attempts,
 		EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = ANY (ids)) AS answers,
@@ -64,6 +83,7 @@ DECLARE
 	exist record;
 	names text[] := ARRAY[consumer_name];
 BEGIN
+	days := jetbox.inbox_days(ids);
 	SELECT * INTO exist FROM jetbox.inbox_facts(consumer_name, ids, days);
 	IF exist.other_consumers THEN
 		names := jetbox.same_queue(consumer_name);
@@ -288,6 +308,6 @@ END $$;
 REVOKE EXECUTE ON FUNCTION jetbox.claim(text, text, text, json, text), jetbox.set_result(text, text, json),
 	jetbox.fail(text, text, text, text, bytea, json, int, interval) FROM PUBLIC;
 GRANT SELECT (name) ON jetbox.consumer TO jetbox_worker;
-GRANT EXECUTE ON FUNCTION jetbox.inbox_facts(text, uuid[], date[]), jetbox.inbox_state(text, uuid[], date[]) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.inbox_days(uuid[]), jetbox.inbox_facts(text, uuid[], date[]), jetbox.inbox_state(text, uuid[], date[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.claim(text, text, text, json, text), jetbox.set_result(text, text, json),
 	jetbox.fail(text, text, text, text, bytea, json, int, interval) TO jetbox_consumer;

@@ -24,9 +24,11 @@ LANGUAGE plpgsql SET row_security = off SET lock_timeout = 0 SET enable_seqscan 
 SET max_parallel_workers_per_gather = 0 AS $$ -- with enable_seqscan off, the scans of start_check look expensive enough for parallel workers
 DECLARE
 	exist record;
+	ignored text; -- an assignment does not start the executor, as PERFORM would
 BEGIN
+	days := jetbox.inbox_days(ids);
 	IF cause IS NOT NULL THEN
-		PERFORM set_config('jetbox.message', cause::text, true);
+		ignored := set_config('jetbox.message', cause::text, true);
 	END IF;
 	SELECT f.ended <> '{}' OR f.attempts OR f.answers OR f.cursors OR f.other_consumers
 			OR EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = ANY (early)) AS history,
@@ -40,7 +42,7 @@ BEGIN
 		RETURN QUERY SELECT s.*, '', '', 0::bigint, NULL::text[] FROM jetbox.inbox_state(consumer_name, ids, days) s;
 	END IF;
 	-- The days around today always have a partition. This check comes after inbox_state, because a record may expire in between.
-	IF jetbox.first_id(current_date - 1) > ANY (ids) OR jetbox.first_id(current_date + 2) <= ANY (ids) THEN
+	IF days[1] = '-infinity' THEN
 		RETURN QUERY SELECT k.id, 'forgotten', 0, '', '', interval '0', interval '0', '', '', 0::bigint, NULL::text[]
 		FROM unnest(ids) AS k (id) WHERE CASE WHEN jetbox.id_day(k.id) IN ('-infinity', current_date - 1, current_date, current_date + 1) THEN false
 			ELSE NOT jetbox.inbox_covers(jetbox.look_up_day(k.id)) END;

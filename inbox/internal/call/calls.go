@@ -28,6 +28,7 @@ type Calls struct {
 
 	mu  sync.Mutex
 	all map[*Call]struct{}
+	ids map[uuid.UUID]int // the number of calls in all for each message
 }
 
 // Expose marks the calls that are currently running, so that Longer returns them regardless of their duration.
@@ -50,6 +51,9 @@ func (c *Calls) Longer(d time.Duration) []*Call {
 func (c *Calls) Has(id uuid.UUID, before time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.ids[id] == 0 {
+		return false
+	}
 	for call := range c.all {
 		if !call.failed.Load() && call.Began.Before(before) && slices.ContainsFunc(call.Messages, func(d *delivery.Delivery) bool { return d.Env.ID == id }) {
 			return true
@@ -102,16 +106,27 @@ func (c *Calls) begin(ds []*delivery.Delivery, conn *pgconn.PgConn, cancel conte
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.all == nil {
-		c.all = map[*Call]struct{}{}
+		c.all, c.ids = map[*Call]struct{}{}, map[uuid.UUID]int{}
 	}
 	c.all[this] = struct{}{}
+	for _, d := range ds {
+		c.ids[d.Env.ID]++
+	}
 	return this
 }
 
 func (c *Call) unlist() {
 	c.of.mu.Lock()
 	defer c.of.mu.Unlock()
+	if _, listed := c.of.all[c]; !listed {
+		return
+	}
 	delete(c.of.all, c)
+	for _, d := range c.Messages {
+		if c.of.ids[d.Env.ID]--; c.of.ids[d.Env.ID] == 0 {
+			delete(c.of.ids, d.Env.ID)
+		}
+	}
 }
 
 // HasEnded reports whether the handler has returned. A call that RunOutside has started stays listed until its result is committed.

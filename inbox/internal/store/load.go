@@ -114,7 +114,7 @@ SELECT id, kind, attempt, error, cursor, failing_for, failure_span, pattern, key
 // lineage. The condition on $6 is a subquery, because Postgres would otherwise plan the statement again for every execution.
 const loadCallsSQL = `
 SELECT id, 'running', 0, '', '', interval '0', interval '0', '', '', 0::bigint, NULL::text[]
-FROM (SELECT * FROM jetbox.open_answers($6) UNION SELECT * FROM jetbox.claim_retries($1, $6, $7)) AS taken (id) WHERE (SELECT $6 <> '{}')
+FROM (SELECT * FROM jetbox.open_answers($6) UNION ALL SELECT * FROM jetbox.claim_retries($1, $6, $7)) AS taken (id) WHERE (SELECT $6 <> '{}')
 UNION ALL` + loadSQL + `
 UNION ALL SELECT NULL, 'lineage', 0, '', '', '0', '0', '', lineage, 0, NULL FROM jetbox.answer_lineage() AS lineage WHERE lineage IS NOT NULL`
 

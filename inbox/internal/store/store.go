@@ -4,17 +4,21 @@
 package store
 
 import (
+	"bytes"
 	"errors"
 	"log/slog"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/uuidv7"
 )
 
 // Store is the inbox of one consumer. Methods that take a pgx.Batch only queue their statements in it.
@@ -37,11 +41,21 @@ type Worker struct {
 //
 // The statement runs even if there are no messages to record, because it fires the trigger commit_durably, which makes
 // the COMMIT durable. The condition is always true. It makes Postgres call exclude_answers once, before it inserts any row.
+//
+// The CASE is jetbox.inbox_day. Record sorts the IDs and computes their days, because Postgres would have to set up both for every execution.
 const recordSQL = `
 INSERT INTO jetbox.inbox (message_id, consumer, day, subject, result, ended_as)
-SELECT id, $1, jetbox.inbox_day(id), subject, result::json, ended_as
-FROM unnest($2::uuid[], $3::text[], $4::text[], $5::text[]) AS k (id, subject, result, ended_as)
-WHERE (SELECT count(jetbox.exclude_answers($1, $6, $7)) WHERE $6 <> '{}') >= 0 ORDER BY id`
+SELECT id, $1, CASE WHEN day BETWEEN current_date - 1 AND current_date + 1 OR day = '-infinity' THEN day ELSE jetbox.look_up_day(id) END, subject, result::json, ended_as
+FROM (SELECT unnest($2::uuid[]), unnest($3::text[]), unnest($4::text[]), unnest($5::text[]), unnest($8::date[])) AS k (id, subject, result, ended_as, day)
+WHERE (SELECT CASE WHEN $6::uuid[] <> '{}' THEN num_nulls(jetbox.exclude_answers($1, $6, $7)) >= 0 ELSE true END)`
+
+// idDay is like jetbox.id_day.
+func idDay(d *delivery.Delivery) pgtype.Date {
+	if at, ok := uuidv7.Time(d.Env.ID); ok {
+		return pgtype.Date{Time: at.UTC(), Valid: true}
+	}
+	return pgtype.Date{InfinityModifier: pgtype.NegativeInfinity, Valid: true}
+}
 
 var declined = "declined"
 
@@ -56,6 +70,7 @@ func (s Store) Record(b *pgx.Batch, ds []*delivery.Delivery, unanswered ...*deli
 	if shared := delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Shared }); len(shared) > 0 {
 		b.Queue(sharedSQL, s.Consumer, delivery.IDs(shared), delivery.Column(shared, (*delivery.Delivery).Subject))
 	}
+	ds = slices.SortedFunc(slices.Values(ds), func(a, b *delivery.Delivery) int { return bytes.Compare(a.Env.ID[:], b.Env.ID[:]) })
 	results := delivery.Column(ds, func(d *delivery.Delivery) *string { return d.Result })
 	ends := delivery.Column(ds, func(d *delivery.Delivery) *string {
 		if d.Declined {
@@ -63,7 +78,7 @@ func (s Store) Record(b *pgx.Batch, ds []*delivery.Delivery, unanswered ...*deli
 		}
 		return nil
 	})
-	b.Queue(recordSQL, s.Consumer, delivery.IDs(ds), delivery.Column(ds, (*delivery.Delivery).Subject), results, ends, delivery.IDs(unanswered), lineages(unanswered))
+	b.Queue(recordSQL, s.Consumer, delivery.IDs(ds), delivery.Column(ds, (*delivery.Delivery).Subject), results, ends, delivery.IDs(unanswered), lineages(unanswered), delivery.Column(ds, idDay))
 }
 
 // Statements for the savepoint in the worker's transactions. Only the latest savepoint is ever used.
