@@ -62,6 +62,10 @@ controls: ## inject known bugs, and check that the nemesis detects each of them
 surface: ## record additions to the public interface
 	SURFACE=add go test -count=1 -run TestSurface ./cmd/jetbox
 
+.PHONY: schema
+schema: ## regenerate docs/schema.md
+	SCHEMA=write go test -count=1 -run TestSchemaPage ./migrations
+
 lint: ## run go vet and golangci-lint
 	go vet ./...
 	golangci-lint run ./...
