@@ -112,7 +112,16 @@ func (d *deployment) sendOrders(n int) {
 // awaitEffects waits for at least n effects, for as long as there is any progress.
 func (d *deployment) awaitEffects(n int) {
 	d.t.Helper()
-	(&shop{lab: d.lab}).finish("effects", func() int { return n - d.count(`SELECT count(*) FROM effect`) })
+	(&shop{lab: d.lab}).finish("effects", func() int {
+		d.skipCrashDelays()
+		return n - d.count(`SELECT count(*) FROM effect`)
+	})
+}
+
+// skipCrashDelays retries the jobs that would wait for a minute or more because they were running during a crash.
+func (d *deployment) skipCrashDelays() {
+	d.t.Helper()
+	d.exec(`SELECT jetbox.send_again(message_id) FROM jetbox.failed_attempt WHERE kind = 'crashed' AND retry_at > now()`)
 }
 
 // wantOrders checks that n orders have been paid and shipped, once each and in order.
@@ -187,6 +196,7 @@ func (d *deployment) makesOnlyTheJobThatCrashesItADeadLetter() {
 		SELECT $1, json_build_object('action', CASE i WHEN 10 THEN 'crash' ELSE 'ok' END, 'n', i) FROM generate_series(0, $2::int) i`, d.app.prefix+"act", innocent)
 	for settled := false; !settled; {
 		testenv.Eventually(d.t, "a crash, or all jobs to end", func() bool {
+			d.skipCrashDelays()
 			settled = d.count(`SELECT (SELECT count(*) FROM jetbox.inbox WHERE result IS NOT NULL) + (SELECT count(*) FROM jetbox.dead_letter)`) > innocent
 			return settled || hasEnded(worker)
 		})
