@@ -24,7 +24,7 @@ func pack(t *testing.T, binary string, args ...string) string {
 	if _, err := exec.LookPath("npm"); err != nil {
 		without(t, "this machine lacks what packages/node needs: %v", err)
 	}
-	dist := t.TempDir()
+	dist := filepath.Join(t.TempDir(), "dist")
 	mustExecute(t, "..", nil, append([]string{python, "packages/pack.py", "--binary", binary, "--out", dist}, args...)...)
 	return dist
 }
@@ -37,18 +37,32 @@ func TestPackages_RunTheirExamplesWhenInstalledIntoEmptyProjects(t *testing.T) {
 	t.Run("Node", func(t *testing.T) {
 		t.Parallel()
 		d := newProject(t)
-		d.follow("node", "Get started", func(script string) string { return strings.Replace(script, "npm install jetbox", npmInstall, 1) })
+		d.env = append(d.env, "JETBOX_CLONE="+filepath.Dir(dist))
+		d.follow("../packages/node/README.md", "Get started", func(code string) string { return strings.Replace(code, "npm install jetbox", npmInstall, 1) })
 		d.shell("npx tsc --noEmit --strict --module nodenext --skipLibCheck --types node *.ts")
 	})
-	for _, heading := range []string{"Django", "SQLAlchemy and psycopg"} {
-		t.Run(heading, func(t *testing.T) {
+	const readme, released = "../packages/python/README.md", "released/python/77c75df.md"
+	for _, c := range []struct {
+		name, page, heading string
+		lts                 bool
+	}{
+		{"Django", readme, "Django", false},
+		{"Django 5.2", readme, "Django", true},
+		{"SQLAlchemy", readme, "SQLAlchemy and psycopg", false},
+		{"released Django", released, "Django", false},
+		{"released SQLAlchemy", released, "SQLAlchemy and psycopg", false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
+			interpreter, tasks := python, "django.tasks"
+			if c.lts {
+				interpreter, tasks = ltsPython(t), "django_tasks"
+			}
 			d, venv := newProject(t), t.TempDir()
-			mustExecute(t, d.dir, nil, python, "-m", "venv", "--without-pip", "--system-site-packages", venv) // which have pip and the frameworks
-			d.env = append(d.env, "PATH="+venv+"/bin:"+os.Getenv("PATH"))
-			d.follow("python", heading, func(script string) string {
-				return regexp.MustCompile(`pip install jetbox.*`).ReplaceAllLiteralString(script, "python -m pip install --no-index "+dist+"/pypi/*.whl")
-			})
+			mustExecute(t, d.dir, nil, interpreter, "-m", "venv", "--without-pip", "--system-site-packages", venv) // which have pip and the frameworks
+			d.env = append(d.env, "PATH="+venv+"/bin:"+os.Getenv("PATH"), "JETBOX_CLONE="+filepath.Dir(dist))
+			offline := "python -m pip install --no-index --find-links " + dist + "/pypi"
+			d.follow(c.page, c.heading, strings.NewReplacer("pip install", offline, "[binary]", "", "django.tasks", tasks).Replace)
 		})
 	}
 	t.Run("examples/drizzle", func(t *testing.T) {
@@ -91,9 +105,9 @@ func (d *deployment) shell(script string) {
 var codeBlock = regexp.MustCompile("(?s)```(\\w+)\n(?:(?://|#) (\\S+)\n)?(.*?)```")
 
 // follow does what a section of a package's README says. The section's last block starts a worker, which must send a receipt.
-func (d *deployment) follow(pkg, heading string, installLocally func(script string) string) {
+func (d *deployment) follow(page, heading string, adapt func(code string) string) {
 	d.t.Helper()
-	readme, err := os.ReadFile("../packages/" + pkg + "/README.md")
+	readme, err := os.ReadFile(page)
 	if err != nil {
 		d.t.Fatal(err)
 	}
@@ -104,8 +118,8 @@ func (d *deployment) follow(pkg, heading string, installLocally func(script stri
 		d.t.Fatalf("the section %q has %d blocks of code", heading, len(blocks))
 	}
 	for _, block := range blocks[:len(blocks)-1] {
-		if language, file, code := block[1], block[2], block[3]; language == "sh" {
-			d.shell(installLocally(code))
+		if language, file, code := block[1], block[2], adapt(block[3]); language == "sh" {
+			d.shell(code)
 		} else {
 			mustExecute(d.t, d.dir, nil, "sh", "-c", `printf '\n%s' "$1" >>"$2"`, "-", code, file)
 		}

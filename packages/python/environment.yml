@@ -1,2 +1,3 @@
 channels: [conda-forge]
-dependencies: [python=3.13, django>=6.0, sqlalchemy>=2.1, greenlet, psycopg>=3.2, psycopg-pool, mypy, ruff, pip]
+dependencies:
+  [python=3.13, django>=6.0, sqlalchemy>=2.1, greenlet, psycopg>=3.2, psycopg-pool, asyncpg, pydantic>=2.11, sentry-sdk, opentelemetry-sdk, mypy, ruff, pip]

@@ -25,7 +25,7 @@ def describe(name: str, value: Any) -> Iterator[str]:
                         yield from describe(f"{name}.{member}", getattr(value, member, None))
     elif inspect.isfunction(value):
         parameters = [p for p in inspect.signature(value).parameters.values() if not p.name.startswith("_")]
-        required = [p.name for p in parameters if p.default is p.empty]
+        required = [p.name for p in parameters if p.default is p.empty and p.kind is not p.VAR_KEYWORD]
         yield f"{name}({', '.join(required)}){' async' if inspect.iscoroutinefunction(value) else ''}"
         for position, p in enumerate(parameters):
             if p.default is not p.empty:

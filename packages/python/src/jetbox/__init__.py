@@ -5,8 +5,11 @@ The adapters are in jetbox.psycopg and jetbox.sqlalchemy, and the backend for dj
 
 from ._app import Jetbox
 from ._database import AsyncDatabase, Database
-from ._job import Job, JobOptions, Task
-from ._outcomes import Cancelled, Declined, JetboxError, Permanent, RetryAfter, Snooze
+from ._enqueue import EnqueueOptions, NewJob
+from ._job import Job, JobOptions, Rule
+from ._outcomes import Cancelled, Declined, JetboxError, Permanent, ProcessDied, RetryAfter, Snooze
+from ._status import FailedAttempt, JobStatus
+from ._task import Task
 from ._testing import EnqueuedJob
 
 __all__ = [
@@ -14,13 +17,19 @@ __all__ = [
     "Cancelled",
     "Database",
     "Declined",
+    "EnqueueOptions",
     "EnqueuedJob",
+    "FailedAttempt",
     "Jetbox",
     "JetboxError",
     "Job",
     "JobOptions",
+    "JobStatus",
+    "NewJob",
     "Permanent",
+    "ProcessDied",
     "RetryAfter",
+    "Rule",
     "Snooze",
     "Task",
 ]

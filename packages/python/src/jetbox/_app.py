@@ -2,29 +2,44 @@
 
 import asyncio
 import inspect
+import multiprocessing
+import os
 import re
-import signal
-import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from datetime import datetime
-from typing import Any, Concatenate, Generic, Unpack
+from typing import Any, Concatenate, Unpack
 
-from ._config import configure
+from . import _child, _signals, _testing
+from ._arguments import Parameters
+from ._attempt import Attempt, ErrorHook, Handlers, RunMiddleware
+from ._client import Client
+from ._config import Concurrency, configure, divide
+from ._coroutines import complete, in_thread
 from ._daemon import Daemon, logger
-from ._database import AsyncDatabase, Database, Tx, aquery, query
-from ._job import Definition, Envelope, Job, JobOptions, P, Task, to_arguments
+from ._database import AsyncDatabase, Database, Tx, is_asynchronous
+from ._enqueue import EnqueueMiddleware
+from ._job import Definition, Job, JobOptions, Rule
 from ._outcomes import JetboxError
-from ._testing import ENQUEUED_SQL, EnqueuedJob, TestRunner
-from ._worker import ErrorHook, Worker
+from ._processes import ProcessOptions
+from ._task import P, Task
+from ._testing import EnqueuedJob
+from ._worker import Worker
 
 
-class Jetbox(Generic[Tx]):
+class Jetbox(Client[Tx]):
     """An application's jobs. Creating it and defining jobs does no I/O, so web processes can import it.
 
     Args:
         db: An adapter from jetbox.psycopg or jetbox.sqlalchemy.
         url: The daemon's connection to Postgres. The default is that of db.
         concurrency: Concurrent jobs in this process, in total or by queue. The default is the pool's size minus two.
+        queues: The queues that this worker runs. The default is those in JETBOX_QUEUES, or else all.
+        processes: Runs each job in one of this many child processes, instead of a thread.
+        max_jobs_per_process: Replaces a child process after this many jobs.
+        rules: Order and limits that several kinds of job share, by a pattern of their names such as "order.*".
+        around_enqueue: Middleware that takes the new jobs of a statement, and returns a context manager.
+        around_run: Middleware that takes a job and its transaction or None, and returns a context manager.
         dashboard: The address of the dashboard, health checks and metrics. The default is a free port on 127.0.0.1.
         on_error: Called with the exception of each failed attempt.
         config: Further settings, in the format of jetbox.yaml.
@@ -36,16 +51,29 @@ class Jetbox(Generic[Tx]):
         db: Database[Tx] | AsyncDatabase[Tx],
         *,
         url: str | None = None,
-        concurrency: int | Mapping[str, int] | None = None,
+        concurrency: Concurrency = None,
+        queues: Sequence[str] = (),
+        processes: int | None = None,
+        max_jobs_per_process: int | None = None,
+        rules: Mapping[str, Rule] | None = None,
+        around_enqueue: Sequence[EnqueueMiddleware] = (),
+        around_run: Sequence[RunMiddleware] = (),
         dashboard: str = "",
         on_error: ErrorHook | None = None,
         config: Mapping[str, Any] | None = None,
         env: Mapping[str, str] | None = None,
     ) -> None:
-        self._db, self._url, self._concurrency = db, url, concurrency
-        self._on_error, self._config, self._env = on_error, config or {}, {"HTTP_ADDR": dashboard, **(env or {})}
-        self._jobs: dict[str, Definition] = {}
-        self._tests = TestRunner(self._jobs)
+        super().__init__(db, around_enqueue)
+        for name, value in {"processes": processes, "max_jobs_per_process": max_jobs_per_process}.items():
+            if value is not None and not (isinstance(value, int) and value > 0):
+                raise JetboxError(f"{name} is {value!r}: set it to a positive integer, or omit it")
+        self._url, self._concurrency, self._rules, self._config = url, concurrency, rules or {}, config or {}
+        self._processes, self._max_jobs = processes or 0, max_jobs_per_process
+        self._env = {"HTTP_ADDR": dashboard, **(env or {})}
+        if queues:
+            self._env["JETBOX_QUEUES"] = queues if isinstance(queues, str) else ",".join(queues)
+        self._handlers = Handlers(db, around_run, on_error)
+        self._loader: _child.Loader | None = None
         self._worker: Worker | None = None
 
     def job(
@@ -64,34 +92,35 @@ class Jetbox(Generic[Tx]):
         is_async = inspect.iscoroutinefunction(handler)
         if unknown := options.keys() - JobOptions.__optional_keys__:
             raise JetboxError(f"the job {name} has the unknown option {min(unknown)}: see jetbox.JobOptions")
-        if transactional and is_async != hasattr(self._db, "atransaction"):
-            fix = "def" if is_async else "async def"
+        if transactional and is_asynchronous(self._db):  # a plain decorator may hide an async def
+            is_async = inspect.iscoroutinefunction(inspect.unwrap(handler, stop=inspect.iscoroutinefunction))
+        if transactional and is_async != is_asynchronous(self._db):
+            fix = "def" if is_async else "async def, and use functools.wraps in its decorators"
             raise JetboxError(f"the job {name} cannot use the transactions of its adapter: define it with {fix}")
-        whole = inspect.signature(handler)
-        signature = whole.replace(parameters=list(whole.parameters.values())[2 if transactional else 1 :])
 
-        def call(job: Job, tx: Tx, payload: Any) -> object:
-            args, kwargs = to_arguments(signature, payload)
-            return handler(job, tx, *args, **kwargs) if transactional else handler(job, *args, **kwargs)
+        def call(attempt: Attempt, tx: Tx) -> object:
+            args, kwargs = attempt.arguments
+            return handler(attempt.job, *([tx] if transactional else []), *args, **kwargs)
 
         plain = {key: value.subject if isinstance(value, Task) else value for key, value in options.items()}
-        definition = Definition(name, plain, transactional, is_async, call)
+        parameters = Parameters(name, handler, 2 if transactional else 1, typed=True)
+        definition = Definition(name, plain, transactional, is_async, parameters, call)
         self._add(definition)
-        return Task(self._db, signature, Envelope(definition.subject))
+        return Task(self._db, self._producer, definition)
 
     def _add(self, job: Definition) -> None:
         if not re.fullmatch(r"[\w-]+(\.[\w-]+)*", job.name, re.ASCII):
             raise JetboxError(
                 f"{job.name!r} is not a valid job name: use letters, digits, dashes, underscores and dots"
             )
-        if job.subject in self._jobs:
+        if job.subject in self._handlers.jobs:
             raise JetboxError(f"the job {job.name} is defined twice: rename one of them")
         if self._worker:
             raise JetboxError(f"the job {job.name} was defined after the worker had started: define it earlier")
-        self._jobs[job.subject] = job
+        self._handlers.jobs[job.subject] = job
 
     def _environment(self) -> dict[str, str]:
-        return {"DATABASE_URL": self._url or self._db.url(), **self._env}
+        return {"DATABASE_URL": self._env.get("DATABASE_URL") or self._url or self._db.url(), **self._env}
 
     def migrate(self) -> None:
         """Install or upgrade the schema. The worker also does this, if its database user is allowed to."""
@@ -108,26 +137,33 @@ class Jetbox(Generic[Tx]):
         """Like run, on the current event loop. Cancelling it also shuts the worker down gracefully."""
         if self._worker:
             raise JetboxError("the worker is already running: to run more jobs at once, set concurrency")
-        config = configure(self._jobs.values(), self._concurrency, self._db.pool_size(), self._config)
-        self._worker = Worker(self._jobs, self._db, config, self._environment(), self._on_error)
-        loop = asyncio.get_running_loop()
-        signals = (signal.SIGINT, signal.SIGTERM)
-        previous = {}
-        if handle_signals and threading.current_thread() is threading.main_thread():
-            previous = {
-                number: signal.signal(number, lambda *_: loop.call_soon_threadsafe(self.stop)) for number in signals
-            }
-        serving = loop.run_in_executor(None, self._worker.serve)
-        try:
-            await asyncio.shield(serving)
-        except asyncio.CancelledError:
-            self.stop()
-            await serving
-            raise
-        finally:
-            self._worker = None
-            for number, handler in previous.items():
-                signal.signal(number, handler)
+        if multiprocessing.current_process().name == _child.NAME:
+            raise JetboxError(_child.IMPORTABLE)
+        loop, worker = asyncio.get_running_loop(), Worker(self._handlers)
+        self._worker = worker
+        with _signals.handled(lambda: loop.call_soon_threadsafe(self.stop)) if handle_signals else nullcontext():
+            serving = asyncio.wrap_future(in_thread(lambda: self._serve(worker)))
+            try:
+                await asyncio.shield(serving)
+            except asyncio.CancelledError:
+                self.stop()
+                await serving
+                raise
+            finally:
+                self._worker = None
+
+    def _serve(self, worker: Worker) -> None:
+        jobs, env = self._handlers.jobs.values(), self._environment()
+        only = set((os.environ | env).get("JETBOX_QUEUES", "").replace(",", " ").split())
+        calls = divide({job.queue for job in jobs}, only, self._concurrency, self._db.pool_size(), self._processes)
+        transactional = {job.queue for job in jobs if job.transactional and (job.queue in only or not only)}
+        processes = None
+        if self._processes:
+            processes = ProcessOptions(self._processes, self._max_jobs, self._loader or _child.loader_for(self))
+        elif self._max_jobs:
+            logger.warning("max_jobs_per_process has no effect, because jobs run in threads: also set processes")
+        config = configure(jobs, calls, self._rules, self._config)
+        worker.serve(config, env, sum(calls[queue] for queue in transactional), processes)
 
     def stop(self) -> None:
         """Ask the worker to shut down gracefully. It can be called from any thread."""
@@ -136,33 +172,19 @@ class Jetbox(Generic[Tx]):
 
     def enqueued(self, tx: Tx) -> list[EnqueuedJob]:
         """For tests: list the jobs that tx has enqueued, except for those that run_enqueued has run."""
-        return self._tests.pending(query(self._db, tx, ENQUEUED_SQL))
+        return complete(_testing.enqueued(self._sql(tx)))
 
     async def aenqueued(self, tx: Tx) -> list[EnqueuedJob]:
         """Like enqueued, for an asynchronous adapter."""
-        return self._tests.pending(await aquery(self._db, tx, ENQUEUED_SQL))
+        return await _testing.enqueued(self._asql(tx))
 
     def run_enqueued(self, tx: Tx, *, until: datetime | None = None) -> list[EnqueuedJob]:
         """For tests: use tx to run the jobs that it has enqueued, including their follow-up jobs, and return them.
 
         Scheduled jobs run if they are due by until. An exception from a handler propagates.
         """
-        ran = []
-        while due := [job for job in self.enqueued(tx) if job.is_due(until)]:
-            for job in due:
-                result = self._tests.call(job, tx)
-                if step := self._tests.finish(job, asyncio.run(result) if inspect.iscoroutine(result) else result):
-                    query(self._db, tx, *step)
-            ran += due
-        return ran
+        return complete(_testing.run_enqueued(self._handlers, self._sql(tx), until))
 
     async def arun_enqueued(self, tx: Tx, *, until: datetime | None = None) -> list[EnqueuedJob]:
         """Like run_enqueued, for an asynchronous adapter."""
-        ran = []
-        while due := [job for job in await self.aenqueued(tx) if job.is_due(until)]:
-            for job in due:
-                result = self._tests.call(job, tx)
-                if step := self._tests.finish(job, await result if inspect.iscoroutine(result) else result):
-                    await aquery(self._db, tx, *step)
-            ran += due
-        return ran
+        return await _testing.run_enqueued(self._handlers, self._asql(tx), until)

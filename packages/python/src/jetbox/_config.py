@@ -1,30 +1,53 @@
 """Translates jobs to the daemon's configuration, which the daemon validates."""
 
+import re
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from ._job import Definition
+from ._job import Definition, Rule
+from ._outcomes import JetboxError
 
-_HANDLER_KEYS = ("queue", "timeout", "give_up_after", "max_attempts", "on_declined", "on_dead")
-_RULE_KEYS = ("ordered", "at_once", "at_once_per_key", "per_second", "per_second_per_key")
+Concurrency = int | Mapping[str, int] | None
+
+_HANDLER_KEYS = (
+    *("queue", "timeout", "give_up_after", "max_attempts"),
+    *("retry_delay", "max_retry_delay", "on_declined", "on_dead"),
+)
+_TERMS = {
+    r"(handler for|subject) jobs\.": "the job ",
+    r"\bthen: jobs\.": "next: ",
+    r"(\w+): true\b": r"\1=True",
+    r"--http-addr( \(or HTTP_ADDR\))?|\bHTTP_ADDR\b": "the option dashboard",
+    r"\bDATABASE_URL\b": "the option url",
+    r"the database URL points": "the daemon's connection (the option url) points",
+    r"is not declared \(Queues; worker.queues in jetbox.yaml\)": "has no job",
+    r"inbox: selected queues": "the option queues (or JETBOX_QUEUES)",
+}
+
+
+def divide(queues: set[str], only: set[str], concurrency: Concurrency, pool: int, processes: int) -> dict[str, int]:
+    """Return the concurrency of each queue. The worker runs the queues in only, or all if that is empty."""
+    # Two connections stay free for handlers that also use the pool outside their transaction.
+    total = concurrency if isinstance(concurrency, int) else pool - 2
+    share = max(1, total // max(1, len(queues & only if only else queues)))
+    if processes and not isinstance(concurrency, int):
+        share = processes  # each queue may use every idle process
+    given = concurrency if isinstance(concurrency, Mapping) else {}
+    return {queue: given.get(queue, share) for queue in queues | {"default"}}
 
 
 def configure(
-    jobs: Collection[Definition], concurrency: int | Mapping[str, int] | None, pool: int, extra: Any
+    jobs: Collection[Definition], calls: Mapping[str, int], shared: Mapping[str, Rule], extra: Any
 ) -> dict[str, Any]:
     """Return the configuration for jobs, merged with extra, which has the format of jetbox.yaml."""
-    queues = {job.options.get("queue", "default") for job in jobs}
-    # Two connections stay free for handlers that also use the pool outside their transaction.
-    share = max(1, (concurrency if isinstance(concurrency, int) else pool - 2) // max(1, len(queues)))
-    calls = concurrency if isinstance(concurrency, Mapping) else {}
-
-    handlers, rules, schedules = [], [], []
+    handlers, schedules = [], []
+    rules = [_shared_rule(pattern, rule, jobs) for pattern, rule in shared.items()]
     for job in jobs:
         handler = {"subject": job.subject, "give_up_after": "1d", "then": job.options.get("next")}
         if job.transactional:
             handler["answers"] = "in_transaction"
         handlers.append(handler | _pick(job, _HANDLER_KEYS))
-        if any((rule := _pick(job, _RULE_KEYS)).values()):
+        if any((rule := _pick(job, Rule.__optional_keys__)).values()):
             rules.append({"subject": job.subject} | rule)
         if "cron" in job.options:
             schedules.append(
@@ -37,13 +60,49 @@ def configure(
         "subjects": [*rules, *extra.get("subjects", ())],
         "schedules": [*schedules, *extra.get("schedules", ())],
         "worker": {
-            "calls": calls.get("default", share),
-            "queues": {queue: {"calls": calls.get(queue, share)} for queue in queues - {"default"}},
+            "calls": calls["default"],
+            "queues": {queue: {"calls": n} for queue, n in calls.items() if queue != "default"},
             **worker,
             "handlers": [*handlers, *worker.get("handlers", ())],
         },
     }
 
 
-def _pick(job: Definition, keys: tuple[str, ...]) -> dict[str, Any]:
+def _shared_rule(pattern: str, rule: Rule, jobs: Collection[Definition]) -> dict[str, Any]:
+    expression = r"\.".join({"*": "[^.]+", ">": ".+"}.get(part, re.escape(part)) for part in pattern.split("."))
+    members = [job for job in jobs if re.fullmatch(expression, job.name)]
+    if not members:
+        raise JetboxError(f"{pattern} in rules matches no job: use * for one whole part of a name, or > for the rest")
+    for job in members:
+        if own := [key for key, value in _pick(job, Rule.__optional_keys__).items() if value]:
+            raise JetboxError(
+                f"the job {job.name} has the option {min(own)} and also matches {pattern} in rules, "
+                "but only one rule applies to a job: move the option to rules"
+            )
+    return {"subject": f"jobs.{pattern}", **rule}
+
+
+def _pick(job: Definition, keys: Collection[str]) -> dict[str, Any]:
     return {key: job.options[key] for key in keys if key in job.options}
+
+
+def in_own_terms(message: str, config: Mapping[str, Any]) -> str:
+    """Replace the keys of jetbox.yaml in an error from the daemon with the names of this package's options."""
+    message = re.sub(r'(?<=configuration: )"(.*?)"', lambda found: _locate(found[1], config) + found[0], message)
+    for theirs, ours in _TERMS.items():
+        message = re.sub(theirs, ours, message)
+    return message
+
+
+def _locate(value: str, config: Mapping[str, Any]) -> str:
+    """Name the options that have an invalid value, because the daemon quotes only the value."""
+    worker = config["worker"]
+    places = [
+        f"the job {str(entry.get('subject')).removeprefix('jobs.')}: {key}"
+        for entry in (*worker["handlers"], *config["subjects"])
+        for key in entry
+        if str(entry[key]) == value
+    ]
+    if any(str(queue.get("calls")) == value for queue in (worker, *worker["queues"].values()) if queue):
+        places.append("concurrency")
+    return " or ".join(places) + ": " if places else ""

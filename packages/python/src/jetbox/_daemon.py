@@ -9,17 +9,12 @@ import threading
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 from ._outcomes import JetboxError
 
 logger = logging.getLogger("jetbox")
 
 _LEVELS = {"DEBUG": logging.DEBUG, "WARN": logging.WARNING, "ERROR": logging.ERROR}
-_LIBPQ = (
-    *("dbname", "user", "password", "passfile", "host", "port", "service", "options", "target_session_attrs"),
-    *("sslmode", "sslrootcert", "sslcert", "sslkey", "sslpassword", "channel_binding", "connect_timeout"),
-)
 
 
 def binary() -> str:
@@ -32,12 +27,6 @@ def binary() -> str:
             "on this platform, or set JETBOX_BINARY to the path of the binary"
         )
     return path
-
-
-def connection_string(params: Mapping[str, Any]) -> str:
-    """Return the parameters that the daemon understands as a libpq connection string."""
-    values = {name: str(params[name]).replace("\\", "\\\\").replace("'", "\\'") for name in _LIBPQ if params.get(name)}
-    return " ".join(f"{name}='{value}'" for name, value in values.items())
 
 
 class Daemon:

@@ -1,13 +1,19 @@
 """The interface between jetbox and a driver or ORM."""
 
-from collections.abc import Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
-from typing import Protocol, TypeVar
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
+from dataclasses import dataclass
+from typing import Any, Protocol, TypeVar
 
+from ._coroutines import Scope
 from ._outcomes import JetboxError
 
 Tx = TypeVar("Tx")
 Params = Sequence[str | None]
+
+ENDED = "the transaction has ended: wait for all threads and tasks that use it before you return or raise"
+ABORTED = "the handler caught a SQL error, which has aborted its transaction: re-raise it, or use a savepoint"
+TAKEN_OVER = "the handler ran COMMIT or ROLLBACK in a transaction that jetbox owns: use a savepoint instead"
 
 
 class Database(Protocol[Tx]):
@@ -35,6 +41,53 @@ class AsyncDatabase(Protocol[Tx]):
     def atransaction(self) -> AbstractAsyncContextManager[Tx]: ...
 
 
+class Adapter:
+    """What jetbox's own adapters can do beyond the two protocols. The defaults apply to any other adapter.
+
+    In a synchronous adapter, the coroutines never suspend.
+    """
+
+    def _query_unpooled(self, sql: str, params: Params) -> list[str]:
+        """Like query, but on a new connection, which works while the pool is exhausted. It blocks its thread."""
+        raise NotImplementedError
+
+    def _has_one_connection(self) -> bool | None:
+        """Report whether concurrent transactions would share a connection, or None if that is unknown."""
+        return None
+
+    def _opened(self) -> Scope:
+        """Keep the pool open in a child process, where the application's main function does not run."""
+        return nullcontext()
+
+    def _underlying(self, tx: Any) -> Any:
+        """Return the handle for jetbox's own statements in a job's transaction."""
+        return tx
+
+    async def _flush(self, tx: Any) -> None:
+        """Write the changes that a handler has left pending."""
+
+    def _discarder(self, tx: Any) -> Callable[[], Awaitable[None]] | None:
+        """Return a function that takes the connection from a hung handler, so that the pool can replace it."""
+        return None
+
+    def _nested(self, tx: Any) -> Scope:
+        """For tests: like transaction, but as a savepoint in tx."""
+        return nullcontext(tx)
+
+
+def adapter(db: object) -> Adapter:
+    return db if isinstance(db, Adapter) else Adapter()
+
+
+def transaction(db: Any) -> Scope:
+    scope: Scope = db.atransaction() if is_asynchronous(db) else db.transaction()
+    return scope
+
+
+def is_asynchronous(db: object) -> bool:
+    return hasattr(db, "atransaction")
+
+
 def sqlstate(error: BaseException | None) -> str | None:
     """Return the SQLSTATE of an error from Postgres, which an ORM may have wrapped."""
     if error is None:
@@ -42,30 +95,33 @@ def sqlstate(error: BaseException | None) -> str | None:
     return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or sqlstate(error.__cause__)
 
 
-@contextmanager
-def _explained() -> Iterator[None]:
-    try:
-        yield
-    except Exception as error:
-        if sqlstate(error) not in ("3F000", "42883"):
+@dataclass(frozen=True)
+class SQL:
+    """Runs statements in one transaction. Unless it is asynchronous, awaiting it never suspends."""
+
+    db: Any
+    tx: Any
+    asynchronous: bool
+
+    async def __call__(self, sql: str, *params: str | None, role: str | None = "jetbox_producer") -> list[str]:
+        """Run a statement that needs the privileges of role."""
+        if self.asynchronous and not hasattr(self.db, "aquery"):
+            raise JetboxError("the database adapter is synchronous: call methods such as enqueue, not aenqueue")
+        if not self.asynchronous and not hasattr(self.db, "query"):
+            raise JetboxError("the database adapter is asynchronous: await methods such as aenqueue, not enqueue")
+        try:
+            if self.asynchronous:
+                return list(await self.db.aquery(self.tx, sql, list(params)))
+            return list(self.db.query(self.tx, sql, list(params)))
+        except Exception as error:
+            if sqlstate(error) == "42501" and role:
+                raise JetboxError(
+                    f"the database user lacks the role {role}: have an administrator run GRANT {role} TO that user"
+                ) from error
+            if sqlstate(error) in ("3F000", "42883"):
+                raise JetboxError(
+                    "the jetbox schema is missing from this database, or is out of date: run `jetbox migrate up` with "
+                    "DATABASE_URL set, or in Django, add jetbox.django to INSTALLED_APPS and run "
+                    "`python manage.py migrate`"
+                ) from error
             raise
-        raise JetboxError(
-            "the jetbox schema is missing from this database, or is out of date: run `jetbox migrate up` with "
-            "DATABASE_URL set, or in Django, add jetbox.django to INSTALLED_APPS and run `python manage.py migrate`"
-        ) from error
-
-
-def query(db: Database[Tx] | AsyncDatabase[Tx], tx: Tx, sql: str, params: Params = ()) -> list[str]:
-    if not hasattr(db, "query"):
-        raise JetboxError("the database adapter is asynchronous: await aenqueue, aenqueued or arun_enqueued instead")
-    with _explained():
-        rows: list[str] = db.query(tx, sql, params)
-        return rows
-
-
-async def aquery(db: Database[Tx] | AsyncDatabase[Tx], tx: Tx, sql: str, params: Params = ()) -> list[str]:
-    if not hasattr(db, "aquery"):
-        raise JetboxError("the database adapter is synchronous: call enqueue, enqueued or run_enqueued instead")
-    with _explained():
-        rows: list[str] = await db.aquery(tx, sql, params)
-        return rows

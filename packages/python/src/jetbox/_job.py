@@ -1,18 +1,23 @@
-"""Jobs: their options, their payloads, and what a handler knows about them."""
+"""Jobs: their options, and what a handler knows about them."""
 
-import inspect
 import json
 import re
 import threading
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, replace
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Generic, ParamSpec, Self, TypedDict
+from typing import TYPE_CHECKING, Any, TypedDict
 
-from ._database import AsyncDatabase, Database, Params, Tx, aquery, query
-from ._outcomes import Cancelled, JetboxError
+from ._arguments import Parameters
+from ._outcomes import Cancelled, Declined, Permanent
+from ._types import to_plain
 
-P = ParamSpec("P")
+if TYPE_CHECKING:
+    from ._attempt import Attempt
+    from ._task import Task
+
+_MAX_RESULT = 900_000
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -29,6 +34,10 @@ class Job:
     """The same for every attempt. Pass it to the services that you call."""
     cursor: str | None = None
     """The value that an earlier attempt passed to save_cursor."""
+    enqueued_at: datetime | None = None
+    """When the job was enqueued, or when it was due if it was scheduled. None if that is unknown."""
+    batch: Mapping[str, Any] | None = None
+    """For a job that was enqueued with after: the counts total, done, dead, cancelled and expired."""
     cancelled: threading.Event = field(default_factory=threading.Event)
     """Set when the job times out or is cancelled, and shortly before a shutdown stops waiting for it."""
     _send: Callable[[dict[str, Any]], None] = field(default=lambda line: None, repr=False)
@@ -49,15 +58,24 @@ class Job:
         self._send({"type": "cursor", "cursor": cursor})
 
 
-class Options(TypedDict, total=False):
-    """The options that Django's tasks share with other jobs. Durations are strings such as "90s", "1h30m" or "3d"."""
+class Rule(TypedDict, total=False):
+    """The order and the limits of jobs, across all workers."""
 
     ordered: bool
     """Runs jobs with the same key one at a time, in the order in which they were enqueued."""
+    skip_dead: bool
+    """Continues an ordered key after a dead letter, which otherwise blocks it."""
+    fair: bool
+    """Serves keys in round-robin order, so that a key with many jobs does not delay the others."""
     at_once: int
     at_once_per_key: int
     per_second: float
     per_second_per_key: float
+
+
+class Options(Rule, total=False):
+    """The options that Django's tasks share with other jobs. Durations are strings such as "90s", "1h30m" or "3d"."""
+
     cron: str
     """Enqueues the job periodically, without arguments."""
     time_zone: str
@@ -66,6 +84,9 @@ class Options(TypedDict, total=False):
     give_up_after: str
     """How long a failing job is retried. The default is one day."""
     max_attempts: int
+    retry_delay: str
+    """The delay before the first retry, which doubles with each further retry. The default is one second."""
+    max_retry_delay: str
 
 
 class JobOptions(Options, total=False):
@@ -84,84 +105,40 @@ class Definition:
     options: Mapping[str, Any]
     transactional: bool
     is_async: bool
-    call: Callable[[Job, Any, Any], Any]  # takes the job, the transaction or None, and the payload
+    parameters: Parameters
+    call: Callable[["Attempt", Any], Any]  # the second argument is the transaction, or None
+    observe: Callable[["Attempt"], AbstractContextManager[object]] = nullcontext  # encloses the transaction
 
     @property
     def subject(self) -> str:
         return f"jobs.{self.name}"
 
-
-def to_payload(signature: inspect.Signature, args: Any, kwargs: Any) -> dict[str, Any]:
-    """Return the arguments of a call by name, so that jobs survive the reordering of parameters."""
-    payload: dict[str, Any] = {}
-    for name, value in signature.bind(*args, **kwargs).arguments.items():
-        payload |= value if signature.parameters[name].kind is inspect.Parameter.VAR_KEYWORD else {name: value}
-    return payload
-
-
-def to_arguments(signature: inspect.Signature, payload: Any) -> tuple[list[Any], dict[str, Any]]:
-    """Reverse to_payload. A value other than an object or null becomes the only argument."""
-    if not isinstance(payload, dict):
-        return [] if payload is None else [payload], {}
-    bound, rest = signature.bind_partial(), dict(payload)
-    for name, parameter in signature.parameters.items():
-        if parameter.kind is parameter.VAR_KEYWORD:
-            bound.arguments[name] = rest
-        elif name in rest:
-            bound.arguments[name] = rest.pop(name)
-    return list(bound.args), bound.kwargs
-
-
-@dataclass(frozen=True)
-class Envelope:
-    """Everything about a new job but its payload."""
-
-    subject: str
-    key: str | None = None
-    run_at: datetime | None = None
-    unique_key: str | None = None
-    headers: Mapping[str, str] | None = None
-
-    def statement(self, payload: Any) -> tuple[str, Params]:
-        shared = "%s::text, %s::text::json, key => %s::text, headers => %s::text::json"
-        headers = json.dumps(dict(self.headers)) if self.headers else None
-        params = [self.subject, json.dumps(payload, allow_nan=False), self.key, headers]
-        if self.run_at is None:
-            return f"SELECT jetbox.enqueue({shared}, unique_key => %s::text)::text", [*params, self.unique_key]
-        if self.unique_key is not None:
-            raise JetboxError(f"{self.subject}: a scheduled job cannot be unique: remove its time or its unique key")
-        run_at = self.run_at.astimezone().isoformat()  # a naive datetime is local time
-        return f"SELECT jetbox.schedule({shared}, run_at => %s::text::timestamptz)::text", [*params, run_at]
-
-
-@dataclass(frozen=True)
-class Task(Generic[Tx, P]):
-    """A kind of job, as returned by the decorators Jetbox.job and Jetbox.transactional."""
-
-    _db: Database[Tx] | AsyncDatabase[Tx]
-    _signature: inspect.Signature
-    _envelope: Envelope
-
     @property
-    def subject(self) -> str:
-        return self._envelope.subject
+    def queue(self) -> str:
+        return str(self.options.get("queue", "default"))
 
-    def using(
-        self,
-        *,
-        key: str | None = None,
-        run_at: datetime | None = None,
-        unique_key: str | None = None,
-        headers: Mapping[str, str] | None = None,
-    ) -> Self:
-        """Return a copy that enqueues jobs with these settings."""
-        given: dict[str, Any] = {"key": key, "run_at": run_at, "unique_key": unique_key, "headers": headers}
-        return replace(self, _envelope=replace(self._envelope, **{k: v for k, v in given.items() if v is not None}))
+    def next_step(self, result: Any) -> str | None:
+        """Return the subject of the job that follows result."""
+        return self.options.get("on_declined" if isinstance(result, Declined) else "next")
 
-    def enqueue(self, tx: Tx, /, *args: P.args, **kwargs: P.kwargs) -> str:
-        """Enqueue a job as part of the transaction tx, and return its ID. The job runs only if tx commits."""
-        return query(self._db, tx, *self._envelope.statement(to_payload(self._signature, args, kwargs)))[0]
+    def encode(self, result: Any) -> str:
+        """Encode a result. If it cannot be stored, the job fails only if a next step needs it."""
+        value = result.result if isinstance(result, Declined) else result
+        try:
+            text = json.dumps(value, allow_nan=False, default=to_plain if self.parameters.typed else None)
+        except Exception as error:  # a serializer of the application can raise anything, and a retry would not help
+            if not self.next_step(result):
+                return '{"unencodable":true}'
+            raise Permanent(
+                "the handler has finished, but its result cannot be passed to the next job: "
+                "return a value that json.dumps accepts"
+            ) from error
+        if len(text) + (len('{"jetbox.declined" : }') if isinstance(result, Declined) else 0) <= _MAX_RESULT:
+            return text
+        if self.next_step(result):
+            raise Permanent(f"the result is larger than {_MAX_RESULT} bytes: store it elsewhere and return a reference")
+        return json.dumps({"truncated": True, "beginning": text[:1000]}) if self.transactional else text
 
-    async def aenqueue(self, tx: Tx, /, *args: P.args, **kwargs: P.kwargs) -> str:
-        """Like enqueue, for an asynchronous adapter."""
-        return (await aquery(self._db, tx, *self._envelope.statement(to_payload(self._signature, args, kwargs))))[0]
+
+def parse_time(text: str | None) -> datetime | None:
+    return datetime.fromisoformat(text) if text else None

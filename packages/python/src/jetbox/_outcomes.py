@@ -1,8 +1,8 @@
 """The ways in which a job can end, other than with a result or an ordinary exception."""
 
-import json
-from collections.abc import Mapping
+import math
 from dataclasses import dataclass
+from traceback import TracebackException
 from typing import Any
 
 
@@ -19,7 +19,7 @@ class RetryAfter(Exception):
 
     def __init__(self, seconds: float, message: str) -> None:
         super().__init__(message)
-        self.seconds = float(seconds)
+        self.seconds = _finite(seconds)
 
 
 class Snooze(Exception):
@@ -27,11 +27,19 @@ class Snooze(Exception):
 
     def __init__(self, seconds: float) -> None:
         super().__init__(f"the job was snoozed for {seconds} seconds")
-        self.seconds = float(seconds)
+        self.seconds = _finite(seconds)
 
 
 class Cancelled(Exception):
     """The job has timed out or was cancelled, or the worker can no longer wait for it."""
+
+
+class ProcessDied(Exception):
+    """The child process that was running the job has crashed or was killed."""
+
+
+class Deferred(Exception):
+    """The handler was not called, so the job uses no attempt."""
 
 
 class AlreadyEnded(Exception):
@@ -45,19 +53,34 @@ class Declined:
     result: Any = None
 
 
-def next_step(result: Any, options: Mapping[str, Any]) -> str | None:
-    """Return the subject of the job that follows result."""
-    return options.get("on_declined" if isinstance(result, Declined) else "next")
+def _finite(seconds: float) -> float:
+    if not math.isfinite(float(seconds)):
+        raise ValueError("a delay must be a finite number of seconds")
+    return float(seconds)
 
 
-def encode(result: Any, options: Mapping[str, Any]) -> str:
-    """Encode a result. A result that is not JSON fails the job only if a next step needs it. A retry would not help."""
-    try:
-        return json.dumps(result.result if isinstance(result, Declined) else result, allow_nan=False)
-    except (TypeError, ValueError) as error:
-        if not next_step(result, options):
-            return '{"unencodable":true}'
-        raise Permanent(
-            "the handler has finished, but its result cannot be passed to the next job: "
-            "return a value that json.dumps accepts"
-        ) from error
+def failure(error: BaseException) -> dict[str, Any]:
+    """Return the reply for a call that has ended with error."""
+    if isinstance(error, Snooze):
+        return {"type": "snooze", "seconds": error.seconds}
+    if isinstance(error, Deferred):
+        return {"type": "deferred", "error": _describe(error.__cause__ or error), "seconds": 1}
+    return {
+        "type": "failed",
+        "error": _describe(error),
+        "permanent": isinstance(error, Permanent),
+        "seconds": error.seconds if isinstance(error, RetryAfter) else 0,
+    }
+
+
+def _describe(error: BaseException) -> dict[str, str]:
+    kind = f"{type(error).__module__}.{type(error).__qualname__}"
+    summary = root = TracebackException.from_exception(error)  # survives a __str__ that raises
+    while root.__cause__:
+        root = root.__cause__
+    cause = str(root).partition("\n")[0]
+    return {
+        "type": kind.removeprefix("builtins.").replace("jetbox._outcomes", "jetbox"),
+        "message": str(summary) if cause in str(summary) else f"{summary}: {cause}",
+        "trace": "".join(summary.format()),
+    }

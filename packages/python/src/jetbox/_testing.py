@@ -1,16 +1,29 @@
 """Runs jobs inside the transaction that has enqueued them, without a daemon."""
 
+import asyncio
 import json
+import re
 from collections.abc import Mapping
+from contextlib import nullcontext
+from contextvars import Context, copy_context
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any
 
-from ._database import Params
-from ._job import Definition, Envelope, Job
-from ._outcomes import JetboxError, encode, next_step
+from ._arguments import split_headers
+from ._attempt import Attempt, Handlers
+from ._coroutines import complete, off_loop
+from ._database import SQL, Adapter, adapter
+from ._enqueue import NewJob, Producer
+from ._job import parse_time
+from ._outcomes import Declined, JetboxError
+from ._status import TEST_OUTCOME
 
-ENQUEUED_SQL = "SELECT row_to_json(j)::text FROM jetbox.enqueued() j"
+_ENQUEUED = f"""
+SELECT json_build_array(j, current_setting({TEST_OUTCOME.format(id="j.message_id")}, true) <> '')::text
+FROM jetbox.enqueued_jobs() j"""
+_RECORD = f"SELECT set_config({TEST_OUTCOME.format(id='%s')}, %s::text, true)"
+_NOT_INHERITED = re.compile(r"content-.*|(repr-)?digest|etag|ce-.*|scheduled-at", re.IGNORECASE)
 
 
 @dataclass(frozen=True)
@@ -28,39 +41,64 @@ class EnqueuedJob:
         return self.run_at is None or self.run_at <= (until or datetime.now()).astimezone()
 
 
-class TestRunner:
-    """The part of running jobs in a test that needs no I/O, which synchronous and asynchronous tests share."""
+def _job(row: Mapping[str, Any]) -> EnqueuedJob:
+    name, headers = row["subject"].removeprefix("jobs."), split_headers(row["headers"])[0]
+    return EnqueuedJob(row["message_id"], name, row["payload"], row["key"], headers, parse_time(row["run_at"]))
 
-    def __init__(self, jobs: Mapping[str, Definition]) -> None:
-        self._jobs = jobs
-        self._finished: set[str] = set()
 
-    def pending(self, rows: list[str]) -> list[EnqueuedJob]:
-        """Return the jobs in the result of ENQUEUED_SQL that have not run yet."""
-        return [
-            EnqueuedJob(
-                id=row["message_id"],
-                name=row["subject"].removeprefix("jobs."),
-                payload=row["payload"],
-                key=row["key"],
-                headers=row["headers"] or {},
-                run_at=row["run_at"] and datetime.fromisoformat(row["run_at"]),
-            )
-            for row in map(json.loads, rows)
-            if row["message_id"] not in self._finished
-        ]
+async def _read(sql: SQL) -> tuple[dict[str, Any], set[str]]:
+    """Return the rows of the jobs that have not run, by ID, and the IDs of those that have."""
+    rows = [json.loads(text) for text in await sql(_ENQUEUED)]
+    return {row["message_id"]: row for row, ran in rows if not ran}, {row["message_id"] for row, ran in rows if ran}
 
-    def call(self, job: EnqueuedJob, tx: Any) -> Any:
-        definition = self._jobs.get(f"jobs.{job.name}")
-        if definition is None:
-            raise JetboxError(f"the job {job.name} has no handler: import the module that defines it")
-        context = Job(id=job.id, name=job.name, key=job.key, headers=job.headers, idempotency_key=f"test/{job.id}")
-        return definition.call(context, tx if definition.transactional else None, job.payload)
 
-    def finish(self, job: EnqueuedJob, result: Any) -> tuple[str, Params] | None:
-        """Mark job as done, and return the statement that enqueues its next step, if it has one."""
-        options = self._jobs[f"jobs.{job.name}"].options
-        stored = json.loads(encode(result, options))
-        self._finished.add(job.id)
-        step = next_step(result, options)
-        return Envelope(step, job.key).statement(stored) if step else None
+async def enqueued(sql: SQL) -> list[EnqueuedJob]:
+    return [_job(row) for row in (await _read(sql))[0].values()]
+
+
+async def run_enqueued(handlers: Handlers, sql: SQL, until: datetime | None) -> list[EnqueuedJob]:
+    ran: dict[str, EnqueuedJob] = {}
+    while True:
+        pending, done = await _read(sql)  # again after each job, because it may have cancelled or moved another
+        for row in pending.values():
+            if (job := _job(row)).id not in ran and job.is_due(until) and pending.keys().isdisjoint(row["after"] or ()):
+                break
+        else:
+            return list(ran.values())
+        payload = json.loads(json.dumps(job.payload))  # the handler may modify its arguments
+        if row["after"] is not None:
+            total, finished = len(row["after"]), len(done.intersection(row["after"]))
+            counts = {"total": total, "done": finished, "dead": 0, "cancelled": total - finished, "expired": 0}
+            payload["batch"] = {"id": job.id, **counts}
+        await _run(handlers, sql, job, row | {"payload": payload})
+        ran[job.id] = job
+
+
+async def _run(handlers: Handlers, sql: SQL, job: EnqueuedJob, row: dict[str, Any]) -> None:
+    if not (definition := handlers.jobs.get(row["subject"])):
+        raise JetboxError(f"the job {job.name} has no handler: import the module that defines it")
+    started = datetime.now(UTC).isoformat()
+    line = row | {"call": 0, "id": job.id, "handler": row["subject"], "attempt": 1}
+    line |= {"idempotency_key": f"test/{job.id}", "enqueued_at": row["run_at"] or started}
+    loop = asyncio.get_running_loop() if sql.asynchronous else None
+    nested = adapter(sql.db)._nested(sql.tx) if definition.transactional else nullcontext()
+    attempt = Attempt(handlers, line, lambda line: None, loop, nested)
+
+    # An application's own adapter may keep the test's transaction in a context variable.
+    context = Context() if isinstance(sql.db, Adapter) else copy_context()
+    if loop and definition.is_async:
+        await context.run(loop.create_task, attempt.run())
+    elif loop:
+        await off_loop(lambda: context.run(complete, attempt.run()))
+    elif definition.is_async:
+        context.run(asyncio.run, attempt.run())
+    else:
+        context.run(complete, attempt.run())
+
+    result = json.loads(attempt.encoded)
+    outcome = {"state": "done", "declined": isinstance(attempt.result, Declined), "result": result, "waits_for": None}
+    times = {"started_at": started, "finished_at": datetime.now(UTC).isoformat()}
+    await sql(_RECORD, job.id, json.dumps(outcome | times))
+    if step := definition.next_step(attempt.result):
+        headers = {name: value for name, value in job.headers.items() if not _NOT_INHERITED.fullmatch(name)}
+        await Producer().one(sql, NewJob(name=step.removeprefix("jobs."), payload=result, key=job.key, headers=headers))

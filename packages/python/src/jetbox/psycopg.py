@@ -1,15 +1,21 @@
-"""Adapters for psycopg 3. Transactional jobs receive a connection that is in a transaction."""
+"""Adapters for psycopg 3. Transactional jobs receive a connection that works only until its transaction ends."""
 
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from dataclasses import dataclass
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from psycopg import AsyncConnection, Connection
 from psycopg.conninfo import conninfo_to_dict
+from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 
-from ._daemon import connection_string
-from ._database import Params
+from ._connection import cannot_pass, connection_string
+from ._coroutines import Scope
+from ._database import ABORTED, ENDED, TAKEN_OVER, Adapter, Params
+from ._outcomes import JetboxError
 
 if TYPE_CHECKING:
     from psycopg_pool import AsyncConnectionPool, ConnectionPool
@@ -17,14 +23,92 @@ if TYPE_CHECKING:
 _READ_COMMITTED = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
 
 
-class _Pooled:
+@dataclass
+class _Lease:
+    connection: Any
+    discard: Callable[[], Awaitable[None]] | None
+    ended: bool = False
+
+
+@cache
+def _leased_class(base: Any) -> Any:
+    class Leased(base):  # type: ignore[misc]
+        """A second handle for a connection, which shares its state. The cursors that it creates refer to it."""
+
+        __slots__ = ("_jetbox",)
+
+        def wait(self, *args: Any, **kwargs: Any) -> Any:  # psycopg does all I/O here, under the connection's lock
+            if self._jetbox.ended:
+                raise JetboxError(ENDED)
+            if self.pgconn.transaction_status == TransactionStatus.IDLE:
+                raise JetboxError(TAKEN_OVER)
+            return self._jetbox.connection.wait(*args, **kwargs)
+
+        def close(self) -> Any:
+            if self._jetbox.ended:
+                raise JetboxError(ENDED)
+            return self._jetbox.connection.close()
+
+        def __del__(self) -> None:
+            """The connection belongs to the pool, so psycopg need not warn that it is still open."""
+
+    return Leased
+
+
+@contextmanager
+def _lease(connection: Any, discard: Callable[[], Awaitable[None]] | None) -> Iterator[Any]:
+    kind: Any = type(connection)
+    handle = object.__new__(kind if hasattr(kind, "_jetbox") else _leased_class(kind))
+    handle.__dict__, handle._jetbox = connection.__dict__, _Lease(connection, discard)
+    try:
+        yield handle
+    finally:
+        handle._jetbox.ended = True
+
+
+def _check_can_commit(connection: Any) -> None:
+    """Postgres and psycopg report no error if there is nothing to commit."""
+    if (status := connection.pgconn.transaction_status) != TransactionStatus.INTRANS:
+        reasons = {TransactionStatus.INERROR: ABORTED, TransactionStatus.IDLE: TAKEN_OVER}
+        raise JetboxError(reasons.get(status, "the connection was lost, so the transaction was rolled back: retry it"))
+
+
+class _Pooled(Adapter):
     pool: Any
 
+    def _settings(self) -> tuple[str, dict[str, Any]]:
+        if isinstance(self.pool, Connection | AsyncConnection):
+            raise JetboxError("the adapter has a single connection, but a worker needs a pool from psycopg_pool")
+        return self.pool.conninfo, self.pool.kwargs or {}
+
     def url(self) -> str:
-        return connection_string(conninfo_to_dict(self.pool.conninfo) | (self.pool.kwargs or {}))
+        conninfo, kwargs = self._settings()
+        if callable(conninfo) or callable(kwargs):
+            raise cannot_pass("that a function returns")
+        return connection_string(conninfo_to_dict(conninfo) | {k: v for k, v in kwargs.items() if v is not None})
 
     def pool_size(self) -> int:
+        self._settings()
         return int(self.pool.max_size)
+
+    def _connect(self) -> Any:
+        conninfo, kwargs = self._settings()
+        if callable(conninfo) or callable(kwargs):
+            raise NotImplementedError
+        return self.pool.connection_class.connect(conninfo, **kwargs)
+
+    def _has_one_connection(self) -> bool:
+        return False
+
+    def _opened(self) -> Scope:
+        pool: Scope = self.pool
+        return pool
+
+    def _underlying(self, tx: Any) -> Any:
+        return tx._jetbox.connection if hasattr(tx, "_jetbox") else tx
+
+    def _discarder(self, tx: Any) -> Callable[[], Awaitable[None]] | None:
+        return tx._jetbox.discard if hasattr(tx, "_jetbox") else None
 
 
 class Psycopg(_Pooled):
@@ -37,9 +121,29 @@ class Psycopg(_Pooled):
 
     @contextmanager
     def transaction(self) -> Iterator[Connection[Any]]:
-        with self.pool.connection() as connection, connection.transaction():
-            connection.execute(_READ_COMMITTED)
-            yield connection
+        with ExitStack() as checkout:
+            connection = checkout.enter_context(self.pool.connection())
+
+            async def discard() -> None:
+                with connection.lock:
+                    connection.pgconn.finish()
+                checkout.close()
+
+            with self._nested(connection, discard) as tx:
+                connection.execute(_READ_COMMITTED)
+                yield tx
+
+    @contextmanager
+    def _nested(self, tx: Any, discard: Callable[[], Awaitable[None]] | None = None) -> Iterator[Any]:
+        with tx.transaction():
+            with _lease(tx, discard) as handle:
+                yield handle
+            with tx.lock:  # waits for a statement that is still running
+                _check_can_commit(tx)
+
+    def _query_unpooled(self, sql: str, params: Params) -> list[str]:
+        with self._connect() as connection:
+            return self.query(connection, sql, params)
 
 
 class AsyncPsycopg(_Pooled):
@@ -52,6 +156,29 @@ class AsyncPsycopg(_Pooled):
 
     @asynccontextmanager
     async def atransaction(self) -> AsyncIterator[AsyncConnection[Any]]:
-        async with self.pool.connection() as connection, connection.transaction():
-            await connection.execute(_READ_COMMITTED)
-            yield connection
+        async with AsyncExitStack() as checkout:
+            connection = await checkout.enter_async_context(self.pool.connection())
+
+            async def discard() -> None:
+                async with connection.lock:
+                    connection.pgconn.finish()
+                await checkout.aclose()
+
+            async with self._nested(connection, discard) as tx:
+                await connection.execute(_READ_COMMITTED)
+                yield tx
+
+    @asynccontextmanager
+    async def _nested(self, tx: Any, discard: Callable[[], Awaitable[None]] | None = None) -> AsyncIterator[Any]:
+        async with tx.transaction():
+            with _lease(tx, discard) as handle:
+                yield handle
+            async with tx.lock:
+                _check_can_commit(tx)
+
+    def _query_unpooled(self, sql: str, params: Params) -> list[str]:
+        async def query() -> list[str]:
+            async with await self._connect() as connection:
+                return await self.aquery(connection, sql, params)
+
+        return asyncio.run(query())  # the application's event loop may be blocked

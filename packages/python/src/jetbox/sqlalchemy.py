@@ -1,19 +1,45 @@
-"""Adapters for SQLAlchemy. Transactional jobs receive a session that is in a transaction.
+"""Adapters for SQLAlchemy. Transactional jobs receive a session from the application's sessionmaker.
 
-The session joins a transaction that jetbox owns, so a handler that calls commit() only flushes its changes.
+The session joins a transaction that jetbox owns, so its commit and rollback work on savepoints.
 """
 
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
-from typing import TYPE_CHECKING
+import asyncio
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
+from contextvars import ContextVar
+from functools import partial
+from typing import TYPE_CHECKING, Any, NoReturn
 
-from sqlalchemy import Engine, QueuePool, TextClause, text
-from sqlalchemy.orm import Session
+from sqlalchemy import Connection, Engine, QueuePool, StaticPool, TextClause, event, inspect, text
+from sqlalchemy.exc import DBAPIError, InvalidRequestError
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.util import greenlet_spawn
 
-from ._database import Params
+from ._connection import cannot_pass, connection_string, from_asyncpg
+from ._coroutines import Scope
+from ._database import ABORTED, ENDED, TAKEN_OVER, Adapter, Params, sqlstate
+from ._outcomes import JetboxError, Permanent
 
 if TYPE_CHECKING:
-    from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession
+    from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, async_sessionmaker
+
+_CONNECTION = "jetbox.connection"  # the key in the info of a session that has joined jetbox's transaction
+_capturing = ContextVar("jetbox_capturing", default=False)
+
+
+class _Captured(Exception):
+    """Carries the arguments with which an engine was about to connect. It has no attribute for its connect_args."""
+
+    cargs: list[Any]
+    cparams: dict[str, Any]
+
+
+def _capture(dialect: object, record: object, cargs: list[Any], cparams: dict[str, Any]) -> None:
+    if _capturing.get():
+        captured = _Captured()  # the pool logs its message, so that must not have the password
+        captured.cargs, captured.cparams = cargs, cparams
+        raise captured
 
 
 def _statement(sql: str, params: Params) -> TextClause:
@@ -21,46 +47,255 @@ def _statement(sql: str, params: Params) -> TextClause:
     return text(sql % tuple(f"(:{name})" for name in values)).bindparams(**values)
 
 
-class _Engine:
-    _engine: Engine
+def _refuse(*args: object, **kwargs: object) -> NoReturn:
+    raise JetboxError(ENDED)
+
+
+class _Gate:
+    """Keeps the statements of threads and tasks that a handler has left running from outliving the transaction."""
+
+    def __init__(self, connection: Any) -> None:
+        self._connection, self._lock = connection, threading.RLock()
+        self._running, self._failed, self._closed = 0, False, False
+
+    def __enter__(self) -> None:
+        for name in ("execute", "exec_driver_sql", "scalar"):
+            setattr(self._connection, name, partial(self._execute, getattr(self._connection, name)))
+        self._connection.invalidate = partial(self._invalidate, self._connection.invalidate)
+
+    def __exit__(self, kind: object, *error: object) -> None:
+        with self._lock:
+            self._closed = True
+        if not kind and (self._running or self._failed):  # after an error, COMMIT would silently roll back
+            raise JetboxError(ENDED if self._running else ABORTED)
+
+    def _execute(self, method: Callable[..., object], /, *args: Any, **kwargs: Any) -> object:
+        with self._lock:
+            if self._closed:
+                _refuse()
+            self._running += 1
+            try:
+                result = method(*args, **kwargs)
+            except DBAPIError as error:
+                self._failed |= bool(sqlstate(error))
+                raise
+            finally:
+                self._running -= 1
+            self._failed = False  # a rollback to a savepoint also passes through here
+            return result
+
+    def _invalidate(self, method: Callable[..., object], /, *args: Any, **kwargs: Any) -> None:
+        with self._lock:  # a driver may crash if its connection is closed during a statement
+            method(*args, **kwargs)
+
+
+def _release(session: Session) -> None:
+    """Flush a joined session, and release its savepoint."""
+    try:
+        session.commit()
+    except DBAPIError as error:
+        if sqlstate(error) in ("3B001", "25P01"):  # the savepoint has ended together with the transaction
+            raise Permanent(TAKEN_OVER) from None
+        if sqlstate(error) == "25P02":
+            raise JetboxError(ABORTED) from None
+        raise
+
+
+@contextmanager
+def _joined(session: Any, connection: Connection) -> Iterator[None]:
+    """Confine a synchronous session to the transaction of connection, and make it unusable afterwards."""
+    choose_bind, close = session.get_bind, session.close
+
+    def get_bind(*args: Any, **kwargs: Any) -> Any:  # binds or a subclass could otherwise choose a second connection
+        bind = choose_bind(*args, **kwargs)
+        if bind.engine.pool is not connection.engine.pool:
+            return bind
+        theirs, ours = (b.get_execution_options().get("schema_translate_map") for b in (bind, connection))
+        if theirs and theirs != ours:
+            raise JetboxError("a job has only one connection: set schema_translate_map on the statement, not on a bind")
+        return connection
+
+    session.get_bind, session.info[_CONNECTION] = get_bind, connection
+    session.close = session.expunge_all  # leaving `with session:` must not discard the work of a job that succeeds
+    try:
+        yield
+        _release(session)
+    except BaseException:
+        session.get_bind = _refuse
+        try:
+            close()
+        except Exception:  # the savepoint is gone, or another task is using the session; the first error says why
+            connection.invalidate()
+        raise
+    else:
+        close()
+    finally:
+        session.get_bind = session.begin = _refuse
+        session.autobegin = False
+
+
+def _refresh(session: Session) -> None:
+    """Show the changes of a job in the objects that the test has loaded."""
+    for instance in list(session):
+        state: Any = inspect(instance)
+        try:
+            if loaded := set(state.attrs.keys()) - state.unloaded:
+                session.refresh(instance, loaded)
+        except InvalidRequestError:  # the job has deleted it
+            if instance in session:
+                session.expunge(instance)
+
+
+class _Sessions(Adapter):
+    """The synchronous implementation. The asynchronous adapter runs it in greenlets, as SQLAlchemy itself does."""
+
+    _sessions: Any
+
+    @property
+    def _engine(self) -> Engine:
+        bind = self._sessions.kw.get("bind")
+        engine = getattr(bind, "sync_engine", bind)
+        if not isinstance(engine, Engine):
+            raise JetboxError(
+                "the sessionmaker has a single connection or no bind, but jetbox needs a pool: bind it to an engine"
+            )
+        return engine
 
     def url(self) -> str:
-        return self._engine.url.set(drivername="postgresql").render_as_string(hide_password=False)
+        if not event.contains(self._engine, "do_connect", _capture):
+            event.listen(self._engine, "do_connect", _capture)
+        token, pool = _capturing.set(True), self._engine.pool.recreate()
+        try:
+            pool.connect().close()
+        except _Captured as captured:
+            if any(captured.cargs):
+                raise cannot_pass("dsn") from None
+            params = captured.cparams
+        except Exception as error:
+            raise cannot_pass("creator or do_connect") from error
+        else:
+            raise cannot_pass("creator or do_connect")
+        finally:
+            _capturing.reset(token)
+            pool.dispose()
+        return connection_string(from_asyncpg(params) if self._engine.driver == "asyncpg" else params)
 
     def pool_size(self) -> int:
         pool = self._engine.pool
         return pool.size() if isinstance(pool, QueuePool) and pool.size() else 10
 
+    def _has_one_connection(self) -> bool:
+        return isinstance(self._engine.pool, StaticPool)
 
-class SQLAlchemy(_Engine):
-    def __init__(self, engine: Engine) -> None:
-        self._engine = engine.execution_options(isolation_level="READ COMMITTED")
+    def _query_unpooled(self, sql: str, params: Params) -> list[str]:
+        engine = Engine(self._engine.pool.recreate(), self._engine.dialect, self._engine.url)
+        try:
+            with engine.connect() as connection:
+                return list(connection.scalars(_statement(sql, params)))
+        finally:
+            engine.dispose()
+
+    @contextmanager
+    def _session(self, connection: Connection) -> Iterator[Any]:
+        session = self._sessions(bind=self._bind(connection), join_transaction_mode="create_savepoint")
+        with _joined(getattr(session, "sync_session", session), connection):
+            yield session
+
+    def _bind(self, connection: Connection) -> Any:
+        return connection
+
+    @contextmanager
+    def _transaction(self) -> Iterator[Any]:
+        with self._engine.connect() as connection:
+            connection.execution_options(isolation_level="READ COMMITTED")
+            with connection.begin() as transaction:
+                with _Gate(connection), self._session(connection) as session:
+                    yield session
+                if not transaction.is_active:
+                    raise JetboxError(TAKEN_OVER)
+
+    @contextmanager
+    def _savepoint(self, tx: Session | Connection) -> Iterator[Any]:
+        if isinstance(tx, Session):
+            tx.flush()
+        connection = tx.connection() if isinstance(tx, Session) else tx
+        with connection.begin_nested(), self._session(connection) as session:
+            yield session
+        if isinstance(tx, Session):
+            _refresh(tx)
+
+    def _underlying(self, tx: Any) -> Any:
+        return tx.bind if _CONNECTION in tx.info else tx
+
+    def _discarder(self, tx: Any) -> Callable[[], Awaitable[None]] | None:
+        async def discard() -> None:
+            if not ((connection := tx.info[_CONNECTION]).closed or connection.invalidated):
+                connection.detach()
+
+        return discard if _CONNECTION in tx.info else None
+
+
+class SQLAlchemy(_Sessions):
+    def __init__(self, engine: Engine | sessionmaker[Any]) -> None:
+        """Pass the application's sessionmaker, so that jobs get its class, options and listeners."""
+        maker: Any = getattr(engine, "session_factory", engine)
+        self._sessions = maker if callable(maker) else sessionmaker(maker)
 
     def query(self, tx: Session, sql: str, params: Params) -> list[str]:
         return list(tx.scalars(_statement(sql, params)))
 
-    @contextmanager
-    def transaction(self) -> Iterator[Session]:
-        with self._engine.begin() as connection, Session(connection, join_transaction_mode="rollback_only") as session:
-            yield session
-            session.commit()
+    def transaction(self) -> AbstractContextManager[Session]:
+        return self._transaction()
+
+    def _nested(self, tx: Any) -> Scope:
+        return self._savepoint(tx() if isinstance(tx, scoped_session) else tx)
+
+    async def _flush(self, tx: Any) -> None:
+        if _CONNECTION in tx.info:
+            _release(tx)
 
 
-class AsyncSQLAlchemy(_Engine):
-    def __init__(self, engine: "AsyncEngine") -> None:
-        self._async_engine = engine.execution_options(isolation_level="READ COMMITTED")
-        self._engine = engine.sync_engine
+@asynccontextmanager
+async def _in_greenlets(scope: AbstractContextManager[Any]) -> AsyncIterator[Any]:
+    value = await greenlet_spawn(scope.__enter__)
+    end = partial(greenlet_spawn, scope.__exit__)
+    try:
+        yield value
+    except BaseException as error:
+        await asyncio.shield(
+            end(type(error), error, error.__traceback__)
+        )  # a cancellation must not leak the connection
+        raise
+    await asyncio.shield(end(None, None, None))
+
+
+class AsyncSQLAlchemy(_Sessions):
+    def __init__(self, engine: "AsyncEngine | async_sessionmaker[Any]") -> None:
+        """Pass the application's async_sessionmaker, so that jobs get its class, options and listeners."""
+        from sqlalchemy.ext.asyncio import async_sessionmaker  # needs greenlet, which synchronous applications may lack
+
+        maker: Any = getattr(engine, "session_factory", engine)
+        self._sessions = maker if callable(maker) else async_sessionmaker(maker, expire_on_commit=False)
 
     async def aquery(self, tx: "AsyncSession", sql: str, params: Params) -> list[str]:
         return list(await tx.scalars(_statement(sql, params)))
 
-    @asynccontextmanager
-    async def atransaction(self) -> "AsyncIterator[AsyncSession]":
-        from sqlalchemy.ext.asyncio import AsyncSession  # needs greenlet, which synchronous applications may lack
+    def atransaction(self) -> "AbstractAsyncContextManager[AsyncSession]":
+        return _in_greenlets(self._transaction())
 
-        async with (
-            self._async_engine.begin() as connection,
-            AsyncSession(connection, join_transaction_mode="rollback_only", expire_on_commit=False) as session,
-        ):
-            yield session
-            await session.commit()
+    def _bind(self, connection: Connection) -> Any:
+        from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
+
+        return AsyncConnection(AsyncEngine(connection.engine), connection)
+
+    def _nested(self, tx: Any) -> Scope:
+        tx = tx() if callable(tx) else tx  # an async_scoped_session
+        return _in_greenlets(self._savepoint(tx.sync_session if hasattr(tx, "sync_session") else tx.sync_connection))
+
+    async def _flush(self, tx: Any) -> None:
+        if _CONNECTION in tx.info:
+            await tx.run_sync(_release)
+
+    def _query_unpooled(self, sql: str, params: Params) -> list[str]:
+        # The application's event loop may be blocked.
+        return asyncio.run(greenlet_spawn(super()._query_unpooled, sql, params))

@@ -4,7 +4,8 @@ import time
 
 import django
 from django.db import transaction
-from django.tasks import TaskResultStatus
+
+from djangoshop.framework import TaskResultStatus
 
 if __name__ == "__main__":
     django.setup()
@@ -20,6 +21,7 @@ if __name__ == "__main__":
             result.refresh()
     echoed, failed, *merged = results
     assert (echoed.return_value, echoed.attempts) == ([1, [2], {"other": 3}], 1), echoed
+    assert echoed.enqueued_at <= echoed.finished_at, echoed
     assert (failed.status, failed.attempts) == (TaskResultStatus.FAILED, 2), failed
     assert failed.errors[-1].exception_class is OutOfStock, failed.errors
     assert [result.return_value for result in merged] == ["read committed"] * 2, merged

@@ -1,6 +1,7 @@
-import json
 import os
 
+import adapters
+import django
 from psycopg.conninfo import conninfo_to_dict
 
 _url = conninfo_to_dict(os.environ["DATABASE_URL"])
@@ -10,15 +11,22 @@ DATABASES = {
         "NAME": _url.pop("dbname"),
         "OPTIONS": _url,
         "CONN_MAX_AGE": None,
+        "TEST": {"MIGRATE": "WITHOUT_MIGRATIONS" not in os.environ},
     }
 }
 INSTALLED_APPS = ["jetbox.django", "djangoshop"]
+SECRET_KEY, TIME_ZONE = "test", "UTC"
+ADMINS = ["admin@example.com" if django.VERSION >= (6,) else ("Admin", "admin@example.com")]
+EMAIL_BACKEND, EMAIL_FILE_PATH = "django.core.mail.backends.filebased.EmailBackend", f"{os.environ['TMPDIR']}/mail"
 TASKS = {
     "default": {
         "BACKEND": "jetbox.django.Backend",
         "QUEUES": ["default", "bulk"],
         "OPTIONS": {
-            "config": json.loads(os.environ.get("CONFIG", "{}")),
+            **adapters.OPTIONS,
+            "rules": {"djangoshop.tasks.ledger.*": {"ordered": True, "skip_dead": True}},
+            "around_enqueue": ["behavior.send_tenant"],
+            "around_run": ["behavior.read_tenant"],
             "on_error": "behavior.on_error",
         },
     }

@@ -1,17 +1,28 @@
 """Tests of the parts of django.tasks that other applications lack. They run in a database that Django has created."""
 
+import sys
 from datetime import timedelta
+from typing import Any
+from unittest.mock import patch
 from uuid import uuid4
 
-from django.db import transaction
-from django.tasks import TaskResultStatus
-from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
-from django.test import TestCase
+from behavior import OutOfStock
+from django.conf import settings
+from django.core.checks import run_checks
+from django.db import connection, transaction
+from django.test import SimpleTestCase, TestCase, modify_settings, override_settings
 from django.utils import timezone
 
-from jetbox.django import enqueued, run_enqueued
+from jetbox.django import enqueue_many, enqueued, prepare, run_enqueued
 
-from .tasks import act, echo, pay
+from .framework import InvalidTask, TaskResultDoesNotExist, TaskResultStatus
+from .tasks import act, decorated, echo, index, pay
+
+
+def rows(sql: str) -> Any:
+    with connection.cursor() as cursor:
+        cursor.execute(sql)
+        return cursor.fetchall()
 
 
 class BackendTests(TestCase):
@@ -37,3 +48,77 @@ class BackendTests(TestCase):
 
     def test_a_task_cannot_change_its_queue(self) -> None:
         self.assertRaisesMessage(InvalidTask, "always runs in the queue default", echo.using, queue_name="bulk")
+
+    def test_a_result_is_finished_after_run_enqueued(self) -> None:
+        result = echo.enqueue(first=1)
+        run_enqueued()
+        result.refresh()
+        self.assertEqual(result.return_value, [1, [], {}])
+        self.assertLessEqual(result.enqueued_at, result.started_at)
+        self.assertLessEqual(result.started_at, result.finished_at)
+        self.assertEqual(echo.get_result(result.id).kwargs, {"first": 1})
+
+    def test_the_role_for_results_sees_no_arguments(self) -> None:
+        result = echo.enqueue(1)
+        rows("SELECT set_config('role', 'jetbox_api', true)")
+        self.assertEqual(echo.get_result(result.id).args, [])
+
+    def test_none_is_not_a_unique_value(self) -> None:
+        enqueue_many([prepare(index), prepare(index, None), prepare(index, 0)])
+        stored = rows("SELECT unique_key, wait::text, longest_wait::text FROM jetbox.outbox ORDER BY id")
+        self.assertEqual(stored, [(None, None, None), (None, None, None), ("0", "00:01:00", "00:05:00")])
+
+    def test_a_decorated_async_task_runs_in_its_transaction(self) -> None:
+        connection.cursor().execute("CREATE TABLE effect (step text, key text, n int)")
+        decorated.enqueue(1)
+        decorated.enqueue(2, fail=True)
+        self.assertRaises(OutOfStock, run_enqueued)
+        self.assertEqual(rows("SELECT n FROM effect"), [(1,)])
+
+
+class SharedDataTests(TestCase):
+    @classmethod
+    def setUpTestData(cls) -> None:
+        echo.enqueue(1)
+
+    def test_a_shared_task_runs_in_one_test(self) -> None:
+        self.assertEqual(len(run_enqueued()), 1)
+
+    def test_a_shared_task_runs_in_another_test(self) -> None:
+        self.assertEqual(len(run_enqueued()), 1)
+
+
+def problems() -> list[str]:
+    return [message.id for message in run_checks()]
+
+
+def with_backend(**changes: Any) -> Any:
+    return override_settings(TASKS={"default": settings.TASKS["default"] | changes})
+
+
+class CheckTests(SimpleTestCase):
+    def test_a_correct_project_has_no_problems(self) -> None:
+        self.assertEqual(problems(), [])
+
+    @modify_settings(INSTALLED_APPS={"remove": "jetbox.django"})
+    def test_a_missing_app_is_reported(self) -> None:
+        self.assertEqual(problems(), ["jetbox.W001"])
+
+    @with_backend(QUEUES=["default"])
+    def test_a_missing_queue_is_reported(self) -> None:
+        with patch.dict(sys.modules):
+            del sys.modules["djangoshop.tasks"]
+            self.assertEqual(problems(), ["jetbox.E001"])
+
+    @with_backend(OPTIONS={"concurrency": {"blk": 2}})
+    def test_a_misspelled_queue_is_reported(self) -> None:
+        self.assertEqual(problems(), ["jetbox.W003"])
+
+    @override_settings(TIME_ZONE="Europe/Berlin")
+    def test_a_cron_without_a_time_zone_is_reported(self) -> None:
+        self.assertEqual(problems(), ["jetbox.W004"])
+
+    @modify_settings(INSTALLED_APPS={"append": "django.contrib.contenttypes"})
+    @with_backend(OPTIONS={"database": "direct"})
+    def test_models_in_another_database_are_reported(self) -> None:
+        self.assertEqual(problems(), ["jetbox.W005"])

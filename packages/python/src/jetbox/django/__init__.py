@@ -1,6 +1,41 @@
 """A backend for django.tasks. Add jetbox.django to INSTALLED_APPS, and name jetbox.django.Backend in TASKS."""
 
-from ._backend import Backend, current_job, enqueued, run_enqueued
+from ._backend import Backend, PreparedTask
+from ._functions import (
+    ConfiguredTask,
+    after,
+    cancel,
+    enqueue_many,
+    enqueued,
+    every,
+    prepare,
+    remove_schedule,
+    reschedule,
+    run_enqueued,
+    status,
+    using,
+    wait_for,
+)
 from ._options import TaskOptions, options
+from ._running import current_job
 
-__all__ = ["Backend", "TaskOptions", "current_job", "enqueued", "options", "run_enqueued"]
+__all__ = [
+    "Backend",
+    "ConfiguredTask",
+    "PreparedTask",
+    "TaskOptions",
+    "after",
+    "cancel",
+    "current_job",
+    "enqueue_many",
+    "enqueued",
+    "every",
+    "options",
+    "prepare",
+    "remove_schedule",
+    "reschedule",
+    "run_enqueued",
+    "status",
+    "using",
+    "wait_for",
+]

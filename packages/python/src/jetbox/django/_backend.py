@@ -1,51 +1,45 @@
 """Connects django.tasks to jetbox."""
 
-import inspect
-import json
-from contextlib import nullcontext
-from contextvars import ContextVar
-from datetime import datetime
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
-from traceback import format_exception
+from importlib import import_module
 from typing import Any
-from uuid import UUID
 
-from django.tasks import Task, TaskContext, TaskResult, TaskResultStatus, task_backends
-from django.tasks.backends.base import BaseTaskBackend
-from django.tasks.base import TaskError
-from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
-from django.tasks.signals import task_enqueued, task_finished, task_started
+import django
+from django.core.checks import CheckMessage
 from django.utils import timezone
-from django.utils.json import normalize_json
-from django.utils.module_loading import autodiscover_modules, import_string
+from django.utils.module_loading import import_string
 
 from .._app import Jetbox
-from .._database import query
-from .._job import Definition, Envelope, Job, to_arguments, to_payload
-from .._outcomes import Declined, JetboxError, Snooze
-from .._testing import EnqueuedJob
-from ._database import DjangoDatabase, fresh_connections
+from .._attempt import Handlers
+from .._client import Client
+from .._connection import with_database
+from .._coroutines import complete
+from .._database import SQL
+from .._enqueue import NewJob, new_job
+from .._outcomes import JetboxError
+from ._checks import check_backend
+from ._console import show_logs
+from ._database import DjangoDatabase
+from ._framework import BaseTaskBackend, InvalidTask, Task, TaskResult, normalize_json, signals, task_backends
 from ._options import options_of
+from ._results import new_result, read_result
+from ._running import define
+from ._tasks import discover, parameters, subject
 
-# Django creates a backend for each thread, so these are kept here, by the backend's alias.
+# Django creates a backend for each thread, so the tasks are kept here, by the backend's alias and their subject.
 _tasks: dict[str, dict[str, Task]] = {}
-_test_apps: dict[str, Jetbox[None]] = {}
 
-_current_job: ContextVar[Job] = ContextVar("jetbox_job")
 
-_STATUS_SQL = """
-SELECT json_build_object('state', s.state, 'subject', s.subject, 'result', s.result, 'errors', s.errors,
-    'changed_at', s.changed_at, 'payload', coalesce(
-        (SELECT payload FROM jetbox.outbox WHERE message_id = s.id LIMIT 1),
-        (SELECT payload FROM jetbox.scheduled WHERE message_id = s.id LIMIT 1),
-        (SELECT payload FROM jetbox.dead_letter WHERE message_id = s.id LIMIT 1)))::text
-FROM jetbox.job_status(ARRAY[%s::uuid]) s"""
+@dataclass(frozen=True)
+class PreparedTask:
+    """A call of a task that has not been enqueued yet."""
 
-_STATUSES = {
-    "running": TaskResultStatus.RUNNING,
-    "done": TaskResultStatus.SUCCESSFUL,
-    **dict.fromkeys(("dead", "cancelled", "expired"), TaskResultStatus.FAILED),
-}
+    task: Task
+    args: Sequence[Any]
+    kwargs: Mapping[str, Any]
+    job: NewJob
 
 
 class Backend(BaseTaskBackend):
@@ -58,120 +52,86 @@ class Backend(BaseTaskBackend):
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
         self.database = DjangoDatabase(self.options.get("database", "default"))
+        self._sql = SQL(self.database, None, False)
         self._tasks = _tasks.setdefault(alias, {})
 
     def validate_task(self, task: Task) -> None:
         """Also registers the task, because Django calls this method whenever one is defined."""
         super().validate_task(task)
-        queue = self._tasks.setdefault(_subject(task), task).queue_name
+        queue = self._tasks.setdefault(subject(task), task).queue_name
         if task.queue_name != queue:
             raise InvalidTask(f"{task.module_path} always runs in the queue {queue}: set queue_name only in @task")
 
+    def check(self, **kwargs: Any) -> Iterator[CheckMessage]:
+        return check_backend(self.alias, self.options, self._tasks)
+
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
-        self.validate_task(task)
-        signature, given = _signature(task), options_of(task)
-        payload = normalize_json(to_payload(signature, args, kwargs))
-
-        def value(option: str) -> str | None:
-            name = given.get(option)
-            return str(payload.get(name, signature.parameters[name].default)) if name else None
-
-        envelope = Envelope(_subject(task), value("key"), task.run_after, value("unique"))
-        job_id = query(self.database, None, *envelope.statement(payload))[0]
-        result = self._result(task, job_id, args, kwargs, enqueued_at=timezone.now())
-        task_enqueued.send(type(self), task_result=result)
-        return result
+        return self._enqueue(self._prepare(task, args, kwargs, {}))
 
     def get_result(self, result_id: str) -> TaskResult:
-        try:
-            job = json.loads(query(self.database, None, _STATUS_SQL, [str(UUID(result_id))])[0])
-        except ValueError:
-            raise TaskResultDoesNotExist(result_id) from None
-        if job["state"] == "merged":  # another task with the same unique value runs instead
-            return self.get_result(job["result"]["merged_into"])
-        if job["subject"] not in self._tasks:
-            autodiscover_modules("tasks")
-        if job["subject"] not in self._tasks:
-            raise TaskResultDoesNotExist(result_id)
-        task, status = self._tasks[job["subject"]], _STATUSES.get(job["state"], TaskResultStatus.READY)
-        errors = [_stored_error(error) for error in job["errors"] or ()]
-        attempts = len(errors) + (job["state"] in ("running", "done"))
-        arguments = to_arguments(_signature(task), job["payload"])
-        result = self._result(
-            task, result_id, *arguments, status=status, errors=errors, worker_ids=[self.alias] * attempts
-        )
-        if result.is_finished and job["changed_at"]:
-            _update(result, finished_at=datetime.fromisoformat(job["changed_at"]), _return_value=job["result"])
-        return result
+        return complete(read_result(self._sql, self._tasks, result_id))
 
-    def application(self, *, in_test: bool = False) -> Jetbox[None]:
-        """Return a Jetbox with the tasks that have been imported, and those in each app's module named tasks."""
-        autodiscover_modules("tasks")
-        app = self.empty_application()
+    def save_metadata(self, result_id: str, metadata: dict[str, Any]) -> None:
+        """Only the backport has metadata."""
+        raise JetboxError("jetbox stores no metadata: use progress or save_cursor of jetbox.django.current_job()")
+
+    def application(self, *, in_test: bool = False, **overrides: Any) -> Jetbox[None]:
+        """Return a Jetbox with the tasks that have been imported, and those in each app's module named tasks.
+
+        overrides replace the backend's OPTIONS. in_test has no effect, because tests run tasks as the worker does.
+        """
+        discover()
+        app = self.empty_application(**overrides)
+        app._loader = partial(_load, self.alias)
         for task in list(self._tasks.values()):
-            given = options_of(task) | {"queue": task.queue_name}
-            plain = {key: _subject(value) if isinstance(value, Task) else value for key, value in given.items()}
-            transactional = given.get("transactional", False)
-            call = partial(self._call, task, nullcontext if transactional or in_test else fresh_connections)
-            app._add(Definition(task.module_path, plain, transactional, False, call))
+            app._add(define(task, type(self)))
         return app
 
-    def empty_application(self) -> Jetbox[None]:
+    def empty_application(self, **overrides: Any) -> Jetbox[None]:
         """Return a Jetbox with the backend's settings, but without tasks."""
         settings = {key: value for key, value in self.options.items() if key != "database"}
-        if isinstance(settings.get("on_error"), str):
-            settings["on_error"] = import_string(settings["on_error"])
-        return Jetbox(self.database, **settings)
+        settings["on_error"] = _imported(settings.get("on_error"))
+        settings |= {name: self._middleware(name) for name in ("around_enqueue", "around_run")}
+        return Jetbox(self.database, **settings | overrides)
 
-    def _call(self, task: Task, connections: Any, job: Job, tx: None, payload: Any) -> Any:
-        args, kwargs = to_arguments(_signature(task), payload)
-        now = timezone.now()
-        result = self._result(task, job.id, args, kwargs, status=TaskResultStatus.RUNNING)
-        _update(result, started_at=now, last_attempted_at=now, worker_ids=[self.alias] * job.attempt)
-        context = [TaskContext(task_result=result)] if task.takes_context else []
-        token = _current_job.set(job)
-        with connections():
-            try:
-                task_started.send(type(self), task_result=result)
-                value = task.call(*context, *args, **kwargs)
-            except Snooze:
-                raise
-            except Exception as error:
-                kind = f"{type(error).__module__}.{type(error).__qualname__}"
-                result.errors.append(TaskError(exception_class_path=kind, traceback="".join(format_exception(error))))
-                _update(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
-                task_finished.send_robust(type(self), task_result=result)
-                raise
-            finally:
-                _current_job.reset(token)
-            returned = value.result if isinstance(value, Declined) else value
-            _update(result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=returned)
-            task_finished.send_robust(type(self), task_result=result)
-        return value
+    def _middleware(self, option: str) -> list[Any]:
+        return [_imported(middleware) for middleware in self.options.get(option, ())]
 
-    def _result(self, task: Task, job_id: str, args: Any, kwargs: Any, **fields: Any) -> TaskResult:
-        times = dict.fromkeys(("enqueued_at", "started_at", "finished_at", "last_attempted_at"))
-        fields = {"status": TaskResultStatus.READY, "errors": [], "worker_ids": [], **times, **fields}
-        return TaskResult(task=task, id=job_id, args=args, kwargs=kwargs, backend=self.alias, **fields)
+    def _client(self) -> Client[None]:
+        return Client(self.database, self._middleware("around_enqueue"))
+
+    def _prepare(self, task: Task, args: Any, kwargs: Any, overrides: Mapping[str, Any]) -> PreparedTask:
+        self.validate_task(task)
+        payload, form = parameters(task).store(normalize_json(args), normalize_json(kwargs))
+        given, settings = options_of(task), {"run_at": task.run_after}
+        if given.get("key"):
+            settings["key"] = str(parameters(task).value(payload, given["key"]))
+        if given.get("unique") and (unique := parameters(task).value(payload, given["unique"])) is not None:
+            settings["unique_key"] = str(unique)
+        settings |= {name: value for name, value in overrides.items() if value is not None}
+        if "unique_key" in settings and not settings["run_at"]:
+            settings = {name: given.get(name) for name in ("wait", "longest_wait")} | settings
+        return PreparedTask(task, args, kwargs, new_job(task.module_path, payload, form, settings))
+
+    def _enqueue(self, call: PreparedTask) -> TaskResult:
+        return self._announce(call, complete(self._client()._producer.one(self._sql, call.job)))
+
+    def _announce(self, call: PreparedTask, job_id: str) -> TaskResult:
+        result = new_result(call.task, job_id, call.args, call.kwargs, enqueued_at=timezone.now())
+        signals.task_enqueued.send(type(self), task_result=result)
+        return result
 
 
-def _subject(task: Task) -> str:
-    return f"jobs.{task.module_path}"
+def _imported(value: Any) -> Any:
+    return import_string(value) if isinstance(value, str) else value
 
 
-def _signature(task: Task) -> inspect.Signature:
-    whole = inspect.signature(task.func)
-    return whole.replace(parameters=list(whole.parameters.values())[1 if task.takes_context else 0 :])
-
-
-def _update(result: TaskResult, **fields: Any) -> None:
-    for name, value in fields.items():
-        object.__setattr__(result, name, value)  # TaskResult is frozen, and Django's own backends do the same
-
-
-def _stored_error(error: dict[str, Any]) -> TaskError:
-    kind = error.get("type") or "Exception"
-    return TaskError(exception_class_path=kind if "." in kind else f"builtins.{kind}", traceback=error["error"])
+def _load(alias: str, modules: list[str]) -> Handlers:
+    django.setup()
+    for module in modules:
+        import_module(module)
+    show_logs()
+    return backend_for(alias).application()._handlers
 
 
 def backend_for(alias: str) -> Backend:
@@ -181,26 +141,13 @@ def backend_for(alias: str) -> Backend:
     return backend
 
 
-def current_job() -> Job:
-    """Return the job that the calling task is running, with its idempotency key, progress and cursor."""
-    try:
-        return _current_job.get()
-    except LookupError:
-        raise JetboxError("no task is running: call current_job in a task that a worker or run_enqueued runs") from None
-
-
-def _test_app(alias: str) -> Jetbox[None]:
-    app = backend_for(alias).application(in_test=True)
-    first = _test_apps.setdefault(alias, app)  # it remembers which jobs have run
-    first._jobs.update(app._jobs)
-    return first
-
-
-def enqueued(*, backend: str = "default") -> list[EnqueuedJob]:
-    """For a TestCase: list the tasks that the test has enqueued, except for those that run_enqueued has run."""
-    return _test_app(backend).enqueued(None)
-
-
-def run_enqueued(*, until: datetime | None = None, backend: str = "default") -> list[EnqueuedJob]:
-    """For a TestCase: run the tasks that the test has enqueued, including those that follow, and return them."""
-    return _test_app(backend).run_enqueued(None, until=until)
+def install_schema(using: str) -> None:
+    """Install or upgrade the schema, if a backend uses the database with the alias using."""
+    for backend in task_backends.all():
+        if isinstance(backend, Backend) and backend.database.alias == using:
+            env = backend.empty_application()._environment()
+            if backend.options.get("url") or "DATABASE_URL" in backend.options.get("env", {}):
+                # That URL names the real database, also while Django is connected to a test database.
+                [name] = backend.database.query(None, "SELECT current_database()::text", [])
+                env["DATABASE_URL"] = with_database(env["DATABASE_URL"], name)
+            backend.empty_application(env=env).migrate()

@@ -1,16 +1,16 @@
 """The adapter for Django's connections, which belong to the current thread. Its transactions are therefore None."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing, contextmanager
 
 from django.db import close_old_connections, connections, transaction
 
-from .._daemon import connection_string
-from .._database import Params
+from .._connection import connection_string
+from .._database import Adapter, Params
 from .._outcomes import JetboxError
 
 
-class DjangoDatabase:
+class DjangoDatabase(Adapter):
     def __init__(self, alias: str) -> None:
         self.alias = alias
 
@@ -35,6 +35,32 @@ class DjangoDatabase:
             with connections[self.alias].cursor() as cursor:
                 cursor.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
             yield
+
+    @contextmanager
+    def _nested(self, tx: None) -> Iterator[None]:
+        with transaction.atomic(self.alias):
+            yield
+
+    def _has_one_connection(self) -> bool:
+        return False
+
+    def _query_unpooled(self, sql: str, params: Params) -> list[str]:
+        wrapper = connections[self.alias]
+        with closing(wrapper.Database.connect(**wrapper.get_connection_params())) as raw, raw.cursor() as cursor:
+            cursor.execute(sql, params)
+            return [row[0] for row in cursor.fetchall()]
+
+    def _discarder(self, tx: None) -> Callable[[], Awaitable[None]]:
+        wrapper = connections[self.alias]
+
+        async def discard() -> None:
+            wrapper.inc_thread_sharing()
+            try:
+                wrapper.close()  # Django does not reconnect until the task has left its atomic block
+            finally:
+                wrapper.dec_thread_sharing()
+
+        return discard
 
 
 @contextmanager

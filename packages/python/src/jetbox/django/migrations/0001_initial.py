@@ -1,17 +1,14 @@
-"""Installs the schema. After an upgrade of the package, the worker or `manage.py jetbox migrate up` upgrades it."""
+"""Installs the schema."""
 
 from typing import Any
 
 from django.db import migrations
-from django.tasks import task_backends
 
-from jetbox.django import Backend
+from jetbox.django._backend import install_schema
 
 
 def install(apps: Any, schema_editor: Any) -> None:
-    for backend in task_backends.all():
-        if isinstance(backend, Backend) and backend.database.alias == schema_editor.connection.alias:
-            backend.empty_application().migrate()
+    install_schema(schema_editor.connection.alias)
 
 
 class Migration(migrations.Migration):

@@ -1,35 +1,72 @@
 import argparse
-import logging
 import os
 import shlex
 import subprocess
 import sys
+import threading
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
+from django.utils import autoreload
 
-from jetbox import JetboxError
-from jetbox._daemon import binary, logger
+from jetbox import Jetbox, JetboxError
+from jetbox._daemon import binary
 from jetbox.django._backend import backend_for
+from jetbox.django._console import show_logs
+
+_OVERRIDES = ("queues", "concurrency", "processes", "max_jobs_per_process")
 
 
 class Command(BaseCommand):
     help = "Runs the worker. With arguments, such as `status`, runs that jetbox command on the project's database."
 
     def add_arguments(self, parser: argparse.ArgumentParser) -> None:
-        parser.add_argument("--backend", default="default", help="The alias of the backend in TASKS.")
-        parser.add_argument("command", nargs=argparse.REMAINDER, help="A jetbox command and its arguments.")
+        add = parser.add_argument
+        add("--backend", default="default", help="The alias of the backend in TASKS.")
+        add("--queues", metavar="NAME,...", help="Run only these queues.")
+        add("--concurrency", type=int, metavar="N", help="Run this many tasks at once, divided among the queues.")
+        add("--processes", type=int, metavar="N", help="Run each task in one of N child processes, not in a thread.")
+        add("--max-jobs-per-process", type=int, metavar="N", help="Replace a child process after N tasks.")
+        add("--reload", action="store_true", help="Restart when the code changes. This is for development.")
+        add("command", nargs=argparse.REMAINDER, help="A jetbox command and its arguments.")
 
-    def handle(self, *args: Any, backend: str, command: list[str], **options: Any) -> None:
+    def execute(self, *args: Any, **options: Any) -> Any:
+        self._check_on_reload = not options["skip_checks"]
+        if options["reload"]:  # a failed check must not end the reloader
+            options["skip_checks"] = True
+        return super().execute(*args, **options)
+
+    def handle(self, *args: Any, backend: str, command: list[str], reload: bool, **options: Any) -> None:
+        program = ["-m", "django"] if sys.argv[0].endswith("__main__.py") else [sys.argv[0]]
+        selection = [] if backend == "default" else ["--backend", backend]
+        os.environ["JETBOX_COMMAND"] = shlex.join(["python", *program, "jetbox", *selection])
+        overrides = {name: options[name] for name in _OVERRIDES if options[name] is not None}
         try:
             if command:
-                selection = [] if backend == "default" else ["--backend", backend]
                 env = os.environ | backend_for(backend).empty_application()._environment()
-                env["JETBOX_COMMAND"] = shlex.join(["python", sys.argv[0], "jetbox", *selection])
                 sys.exit(subprocess.call([binary(), *command], env=env))
-            if not logger.hasHandlers():  # LOGGING says nothing about it
-                logger.addHandler(logging.StreamHandler())
-                logger.setLevel(logging.INFO)
-            backend_for(backend).application().run()
+            show_logs()
+            if reload:
+                self._run_with_reloader(backend, overrides)
+            else:
+                backend_for(backend).application(**overrides).run()
         except JetboxError as error:
             raise CommandError(error) from error
+
+    def _run_with_reloader(self, backend: str, overrides: dict[str, Any]) -> None:
+        running: list[tuple[Jetbox[None], threading.Thread]] = []
+
+        def run() -> None:
+            app = backend_for(backend).application(**overrides)
+            if self._check_on_reload:
+                self.check()
+            running.append((app, threading.current_thread()))
+            app.run()
+
+        try:
+            autoreload.run_with_reloader(run)
+        finally:  # the reloader exits to restart the process, which would count as a crash of the running tasks
+            for app, thread in running:
+                while thread.is_alive():
+                    app.stop()
+                    thread.join(1)

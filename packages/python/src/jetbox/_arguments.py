@@ -1,0 +1,121 @@
+"""Stores a call as a payload, and restores it.
+
+The payload has the arguments by name, so that jobs survive the reordering of parameters, and any worker can read them.
+A header describes the form of the call. Next steps do not inherit it, because its name begins with Content-.
+"""
+
+import inspect
+import json
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache
+from inspect import Parameter
+from typing import Any, TypedDict
+
+from ._outcomes import JetboxError
+from ._types import INSTALL, Converter, converter, has_pydantic
+
+FORM_HEADER = "Content-Arguments"
+_POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+_UNNAMED = "*"
+
+Arguments = tuple[list[Any], dict[str, Any]]
+
+
+class Form(TypedDict, total=False):
+    positional: list[str]  # the fields that were passed by position
+    rest: str  # the field that lists any further positional arguments
+    typed: bool  # Pydantic has converted an argument
+    batch: bool  # jetbox.after adds the field batch, which is not an argument
+
+
+def split_headers(headers: Mapping[str, str] | None) -> tuple[dict[str, str], Form | None]:
+    """Return the application's own headers, and the form of the call if this package has enqueued the job."""
+    own = dict(headers or {})
+    try:
+        form: Form = json.loads(own.pop(FORM_HEADER, "null"))
+    except ValueError:  # another producer uses the same name
+        return dict(headers or {}), None
+    return own, form if isinstance(form, dict) else None
+
+
+def _signature(handler: Callable[..., object], leading: int, follow_wrapped: bool) -> inspect.Signature:
+    whole = inspect.signature(handler, follow_wrapped=follow_wrapped or not inspect.isroutine(handler))
+    own = [p for i, p in enumerate(whole.parameters.values()) if i >= leading or p.kind not in _POSITIONAL]
+    return whole.replace(parameters=own)
+
+
+class Parameters:
+    """The parameters of a handler, except for the leading ones that jetbox supplies."""
+
+    def __init__(self, job: str, handler: Callable[..., object], leading: int, *, typed: bool) -> None:
+        self._job, self.handler, self.typed = job, handler, typed
+        self._accepted = _signature(handler, leading, False)  # by the outermost decorator
+        self._declared = _signature(handler, leading, True)
+        self._all = self._declared.parameters
+        self._var_keyword = next((p.name for p in self._all.values() if p.kind is p.VAR_KEYWORD), None)
+        self._converters = cache(lambda name: converter(job, handler, self._all[name]))
+
+    def store(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[dict[str, Any], Form]:
+        """Return the payload and the form of a call. Raises TypeError if the handler would not accept it."""
+        self._accepted.bind(*args, **kwargs)
+        payload, form = self._name(args, kwargs) if args else ({}, Form())
+        payload |= kwargs
+        for name, value in payload.items():
+            if convert := self._converter(name):
+                payload[name], form["typed"] = convert.dump(value), True
+        return payload, form
+
+    def _name(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[dict[str, Any], Form]:
+        unnamed = {_UNNAMED: list(args)}, Form(rest=_UNNAMED)
+        try:
+            self._declared.bind(*args, **kwargs)
+        except TypeError:  # a decorator supplies or consumes arguments, so their positions do not reveal their names
+            return unnamed
+        named = dict(zip((p.name for p in self._all.values() if p.kind in _POSITIONAL), args, strict=False))
+        form = Form(positional=list(named))
+        if rest := list(args[len(named) :]):
+            form["rest"] = next(p.name for p in self._all.values() if p.kind is p.VAR_POSITIONAL)
+            named[form["rest"]] = rest
+        return unnamed if named.keys() & kwargs.keys() else (named, form)
+
+    def value(self, payload: Mapping[str, Any], name: str) -> Any:
+        """Return the value that the parameter name has in a stored call."""
+        if name not in payload and _UNNAMED in payload:
+            raise TypeError(f"a decorator changes the arguments of {self._job}: pass {name} as a keyword argument")
+        default = self._all[name].default
+        return payload.get(name, None if default is Parameter.empty else default)
+
+    def restore(self, payload: Any, form: Form | None) -> Arguments:
+        """Reverse store. Every argument is kept, so calling a handler that does not take it fails."""
+        if form is None or not isinstance(payload, dict):
+            return self._restore_leniently(payload)
+        if form.get("typed") and not has_pydantic():
+            raise JetboxError(f"this worker cannot convert the arguments of the job {self._job}: {INSTALL}")
+        kwargs = {k: self._load(k, v) for k, v in payload.items() if not (k == "batch" and form.get("batch"))}
+        args = []
+        for p in self._all.values():
+            if p.kind not in _POSITIONAL or p.name not in kwargs or p.name not in form.get("positional", ()):
+                break
+            args.append(kwargs.pop(p.name))
+        return [*args, *(kwargs.pop(form["rest"], ()) if "rest" in form else ())], kwargs
+
+    def _restore_leniently(self, payload: Any) -> Arguments:
+        """Pass the fields that the handler takes. A value other than an object or null becomes the only argument."""
+        if not isinstance(payload, dict):
+            first = next((p.name for p in self._all.values() if p.kind in _POSITIONAL), _UNNAMED)
+            return [] if payload is None else [self._load(first, payload)], {}
+        bound, rest = self._declared.bind_partial(), {name: self._load(name, value) for name, value in payload.items()}
+        for name in self._all:
+            if name == self._var_keyword:
+                bound.arguments[name] = rest
+            elif name in rest:
+                bound.arguments[name] = rest.pop(name)
+        return list(bound.args), bound.kwargs
+
+    def _converter(self, field: str) -> Converter | None:
+        name = field if field in self._all else self._var_keyword
+        return self._converters(name) if self.typed and name and field != _UNNAMED else None
+
+    def _load(self, field: str, value: Any) -> Any:
+        convert = self._converter(field)
+        return convert.load(value) if convert else value

@@ -1,0 +1,262 @@
+"""One attempt of a job. The worker, its child processes and the helpers for tests all call handlers through it."""
+
+import asyncio
+import base64
+import inspect
+import json
+import threading
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, nullcontext
+from dataclasses import dataclass, field
+from functools import cached_property, partial
+from typing import Any
+
+from ._arguments import Arguments, split_headers
+from ._coroutines import Scope, enter, off_loop
+from ._daemon import logger
+from ._database import ABORTED, SQL, TAKEN_OVER, adapter, sqlstate, transaction
+from ._job import Definition, Job, parse_time
+from ._monitor import Monitor
+from ._outcomes import AlreadyEnded, Declined, Deferred, JetboxError, Permanent, Snooze
+
+ErrorHook = Callable[[BaseException, Job], object]
+RunMiddleware = Callable[[Job, Any], Scope]
+Send = Callable[[str], None]
+
+_BEGIN = "SELECT pg_current_xact_id()::text || ' ' || current_setting('role')"
+_RESTORE = "SELECT pg_current_xact_id_if_assigned()::text FROM set_config('role', %s::text, true)"
+_ANSWER = """SELECT jetbox.answer_job(%s::text::uuid, %s::text, {result})::text
+WHERE pg_current_xact_id_if_assigned()::text = %s::text"""
+_GRACE = 1  # seconds for a cancelled handler to end its transaction by itself
+
+
+@dataclass(frozen=True)
+class Handlers:
+    """Everything that is needed to run an application's jobs."""
+
+    db: Any
+    middleware: Sequence[RunMiddleware]
+    on_error: ErrorHook | None
+    jobs: dict[str, Definition] = field(default_factory=dict)  # by subject
+
+
+class Attempt:
+    """Runs on the event loop if its job is asynchronous. Otherwise it runs in a thread, and never suspends.
+
+    line is a job in the format of docs/stdio.md. In a test, nested replaces the transaction, and there may be no loop.
+    """
+
+    def __init__(
+        self,
+        handlers: Handlers,
+        line: Mapping[str, Any],
+        send: Send,
+        loop: asyncio.AbstractEventLoop | None,
+        nested: Scope | None = None,
+    ) -> None:
+        self._handlers, self._loop, self._nested = handlers, loop, nested
+        self._adapter = adapter(handlers.db)
+        self._monitor = Monitor(handlers.db, loop) if loop and not nested else None
+        self._payload: Any = base64.b64decode(line["payload_base64"]) if "payload_base64" in line else line["payload"]
+        headers, self._form = split_headers(line["headers"])
+        is_final = self._form and self._form.get("batch")
+        self.definition = handlers.jobs[line["handler"]]
+        self.job = Job(
+            id=line["id"],
+            name=self.definition.name,
+            key=line.get("key"),
+            headers=headers,
+            attempt=line["attempt"],
+            idempotency_key=line["idempotency_key"],
+            cursor=line.get("cursor"),
+            enqueued_at=parse_time(line.get("enqueued_at")),
+            batch=self._payload.get("batch") if is_final and isinstance(self._payload, dict) else None,
+            _send=lambda report: send(json.dumps(report | {"call": line["call"]}, allow_nan=False)),
+        )
+        self.in_test = nested is not None
+        self.result: Any = None
+        self.encoded = "null"
+        self._task: asyncio.Task[Any] | None = None  # while it awaits the handler
+        self._xid = ""
+        self._answered = self._intact = False
+        self._ended = threading.Event()
+        self._discard: Callable[[], Awaitable[None]] | None = None  # set while the handler has the connection
+        self._discarding = threading.Lock()
+
+    @cached_property
+    def arguments(self) -> Arguments:
+        return self.definition.parameters.restore(self._payload, self._form)
+
+    async def run(self) -> None:
+        """Call the handler, and set result and encoded. Raises unless the job has succeeded."""
+        with self.definition.observe(self):
+            if self.definition.transactional:
+                await self._transact()
+            else:
+                self._start()
+                await self._call(None)
+
+    def _start(self) -> None:
+        if self.job.cancelled.is_set():
+            raise Deferred("the job was stopped before it had started")
+        self.job._send({"type": "started", "xid": self._xid})  # the worker needs xid if a child process dies
+
+    async def _call(self, tx: Any) -> None:
+        async with AsyncExitStack() as stack:
+            for middleware in self._handlers.middleware:
+                await enter(stack, middleware(self.job, tx))
+            try:
+                self.result = await self._resolve(self.definition.call(self, tx))
+                self.encoded = self.definition.encode(self.result)
+                if self.definition.transactional:
+                    await self._adapter._flush(tx)
+                return
+            except BaseException as error:
+                suppressed = error
+                raise
+        raise suppressed  # middleware cannot turn a failure into a success
+
+    async def _resolve(self, result: Any) -> Any:
+        """Await whatever a handler or its decorators have returned."""
+        if inspect.isawaitable(result):
+            if self.definition.is_async:
+                result = await self._await(result)
+            elif self._loop:
+                result = asyncio.run_coroutine_threadsafe(self._await(result), self._loop).result()
+            else:
+                result = asyncio.run(self._await(result))
+        if (inspect.isgenerator(result) and result.__name__ != "<genexpr>") or inspect.isasyncgen(result):
+            raise JetboxError(f"the job {self.job.name} returned a generator, whose code has not run: remove its yield")
+        return result
+
+    async def _await(self, result: Any) -> Any:
+        self._task = asyncio.current_task()
+        if self.job.cancelled.is_set():
+            asyncio.get_running_loop().call_soon(self._interrupt)
+        try:
+            while inspect.isawaitable(result):
+                result = await result
+            return result
+        except (SystemExit, KeyboardInterrupt) as error:
+            if self.definition.is_async or self.in_test:
+                raise
+            raise RuntimeError("the handler tried to exit") from error  # in a task of its own, it would stop the loop
+        finally:
+            self._task = None
+
+    async def _transact(self) -> None:
+        try:
+            await self._in_transaction()
+        except BaseException as error:
+            if not self._xid or self._intact or not await self._has_committed():
+                raise
+            if not self._answered:  # a retry would repeat the committed effects
+                raise Permanent(TAKEN_OVER) from error
+            logger.exception("the job %s has been committed, but an error followed", self.job.id)
+            self.report(error)
+        finally:
+            self._ended.set()
+
+    async def _in_transaction(self) -> None:
+        db = self._handlers.db
+        async with AsyncExitStack() as stack:
+            try:
+                tx = await enter(stack, self._nested or transaction(db))
+                sql = SQL(db, self._adapter._underlying(tx), self.definition.is_async)
+                self._xid, role = (await sql(_BEGIN))[0].split(" ", 1)
+            except Exception as error:
+                if self.in_test:
+                    raise
+                raise Deferred("the job got no connection") from error
+            try:
+                await self._call_in(tx, sql, role)
+                if not self.in_test:
+                    await self._answer(sql)
+                return
+            except BaseException as error:
+                if sqlstate(error) == "25P02" and not isinstance(error, Permanent):
+                    raise JetboxError(ABORTED) from error
+                suppressed = error
+                raise
+        raise suppressed  # the adapter has rolled back without an exception, as it does for psycopg.Rollback
+
+    async def _call_in(self, tx: Any, sql: SQL, role: str) -> None:
+        """Call the handler, restore the role, and check that the transaction is still the same."""
+        self._discard = self._adapter._discarder(tx)
+        try:
+            try:
+                self._start()
+                await self._call(tx)
+                self.job.raise_if_cancelled()
+            finally:
+                with self._discarding:
+                    self._discard = None
+        except BaseException as error:
+            try:
+                self._intact = await sql(_RESTORE, role) == [self._xid]
+            except Exception as unusable:  # _transact asks another connection
+                logger.debug("the transaction of the job %s is aborted or lost: %r", self.job.id, unusable)
+            else:
+                if not self._intact:
+                    raise Permanent(TAKEN_OVER) from error
+            raise
+        if await sql(_RESTORE, role, role=None) != [self._xid]:
+            raise Permanent(TAKEN_OVER)
+
+    async def _answer(self, sql: SQL) -> None:
+        result = "jetbox.declined(%s::text::json)" if isinstance(self.result, Declined) else "%s::text::json"
+        try:
+            rows = await sql(
+                _ANSWER.format(result=result), self.job.id, self.definition.subject, self.encoded, self._xid
+            )
+        except Exception as error:
+            if sqlstate(error) == "JB002":
+                self._intact = True
+                raise AlreadyEnded("the job has already ended") from None
+            raise
+        if not rows:
+            raise Permanent(TAKEN_OVER)
+        self._answered = True
+
+    async def _has_committed(self) -> bool:
+        if not self._monitor:
+            return False
+        ask = partial(self._monitor.has_committed, self._xid)
+        return await off_loop(ask) if self.definition.is_async else ask()
+
+    def cancel(self) -> None:
+        """Ask the handler to stop, and end its transaction if it does not. This can be called from any thread."""
+        self.job.cancelled.set()
+        if self._loop:
+            self._loop.call_soon_threadsafe(self._interrupt)
+        if self._xid and self._monitor:
+            threading.Thread(target=self._abort, args=[self._monitor], name="jetbox-abort", daemon=True).start()
+
+    def _interrupt(self) -> None:
+        if self._task:
+            self._task.cancel()
+
+    def _abort(self, monitor: Monitor) -> None:
+        while not self._ended.wait(_GRACE):
+            if monitor.terminate(self._xid):
+                break
+        if not self._ended.wait(_GRACE):
+            monitor.run(self._discard_connection())
+
+    async def _discard_connection(self) -> None:
+        # On the event loop, holding the lock across an await could block the handler's task, and with it the loop.
+        with nullcontext() if self.definition.is_async else self._discarding:
+            if self._discard:
+                await self._discard()
+
+    def report(self, error: BaseException) -> None:
+        """Pass error to on_error, if it is a failure."""
+        try:
+            if self._handlers.on_error and is_failure(error):
+                self._handlers.on_error(error, self.job)
+        except BaseException:  # the daemon is still waiting for the reply
+            logger.exception("on_error has raised an exception")
+
+
+def is_failure(error: BaseException) -> bool:
+    return not isinstance(error, Snooze | Deferred | AlreadyEnded)

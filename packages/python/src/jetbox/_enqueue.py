@@ -1,0 +1,180 @@
+"""New jobs, and the statements that enqueue them."""
+
+import json
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+from typing import Any, Literal, NoReturn, TypedDict
+from uuid import UUID
+
+from ._arguments import FORM_HEADER, Form
+from ._database import SQL, sqlstate
+from ._outcomes import JetboxError
+from ._types import INSTALL
+
+JobID = str | UUID
+Overlap = Literal["skip", "queue"]
+
+_JOB = "%s::text, %s::text::json, key => %s::text, headers => %s::text::json"
+_TRACE_HEADERS = ("traceparent", "tracestate", "sentry-trace")
+
+
+class EnqueueOptions(TypedDict, total=False):
+    """The settings of one job. A duration is a timedelta, or a string such as "90s"."""
+
+    key: str | None
+    """Groups jobs for ordered, fair and the limits per key."""
+    run_at: datetime | None
+    unique_key: str | None
+    """Merges the job into a waiting job of the same kind that has the same unique key."""
+    headers: Mapping[str, str] | None
+    id: JobID | None
+    """A UUID. A job that is enqueued twice with the same ID runs once."""
+    wait: timedelta | str | None
+    """Delays a job that has a unique key, so that its duplicates are merged into it."""
+    longest_wait: timedelta | str | None
+    """Debounces: each duplicate replaces the arguments and restarts the wait, for at most this long in total."""
+
+
+@dataclass(kw_only=True)
+class NewJob:
+    """A job that has not been enqueued yet, as returned by prepare. Middleware may change it."""
+
+    name: str
+    payload: Any
+    headers: dict[str, str] = field(default_factory=dict)
+    key: str | None = None
+    run_at: datetime | None = None
+    unique_key: str | None = None
+    id: JobID | None = None
+    wait: timedelta | str | None = None
+    longest_wait: timedelta | str | None = None
+    _form: Form | None = field(default=None, repr=False)
+
+
+EnqueueMiddleware = Callable[[Sequence[NewJob]], AbstractContextManager[object]]
+
+
+def new_job(name: str, payload: Any, form: Form, options: Mapping[str, Any]) -> NewJob:
+    settings = {**options, "headers": dict(options.get("headers") or {})}
+    return NewJob(name=name, payload=payload, _form=form, **settings)
+
+
+def timestamp(time: datetime) -> str:
+    return time.astimezone().isoformat()  # a naive datetime is local time
+
+
+def _text(value: object) -> str | None:
+    if isinstance(value, timedelta):
+        return f"{value.total_seconds():f} seconds"
+    return None if value is None else str(value)
+
+
+def _refuse(value: object) -> NoReturn:
+    raise TypeError(
+        f"an argument of the type {type(value).__name__} is not JSON: pass a JSON value, "
+        f"or annotate the parameter with a type that is imported at run time and {INSTALL}"
+    )
+
+
+_encode = json.JSONEncoder(allow_nan=False, default=_refuse).encode
+
+
+def _row(job: NewJob) -> dict[str, Any]:
+    """Return job in the format of jetbox.enqueue_many."""
+    row = {
+        "subject": f"jobs.{job.name}",
+        "payload_text": _encode(job.payload),
+        "headers": job.headers if job._form is None else job.headers | {FORM_HEADER: json.dumps(job._form)},
+        "key": _text(job.key),
+        "unique_key": _text(job.unique_key),
+        "message_id": _text(job.id),
+        "wait": _text(job.wait),
+        "longest_wait": _text(job.longest_wait),
+        "run_at": job.run_at and timestamp(job.run_at),
+    }
+    return {name: value for name, value in row.items() if value is not None}
+
+
+def _params(job: NewJob) -> list[str | None]:
+    """Return the parameters for _JOB."""
+    row = _row(job)
+    return [row["subject"], row["payload_text"], row.get("key"), json.dumps(row["headers"])]
+
+
+def _special_options(job: NewJob) -> list[str]:
+    return [name for name in ("run_at", "unique_key", "id", "wait", "longest_wait") if getattr(job, name) is not None]
+
+
+@dataclass(frozen=True)
+class Producer:
+    """Enqueues jobs through the application's middleware."""
+
+    middleware: Sequence[EnqueueMiddleware] = ()
+
+    @contextmanager
+    def _around(self, jobs: Iterable[NewJob]) -> Iterator[list[NewJob]]:
+        copies = [replace(job, headers=dict(job.headers)) for job in jobs]  # the caller may enqueue them again
+        with ExitStack() as stack:
+            for middleware in self.middleware:
+                stack.enter_context(middleware(tuple(copies)))
+            try:
+                yield copies
+                return
+            except BaseException as error:
+                suppressed = error
+                raise
+        raise suppressed  # middleware cannot hide that the jobs do not exist
+
+    async def one(self, sql: SQL, job: NewJob) -> str:
+        with self._around([job]) as [job]:
+            # The first two functions also exist in a schema that the worker has not upgraded yet.
+            if (special := _special_options(job)) in ([], ["unique_key"]):
+                call, last = f"enqueue({_JOB}, unique_key => %s::text)", _text(job.unique_key)
+            elif special == ["run_at"] and job.run_at:
+                call, last = f"schedule({_JOB}, run_at => %s::text::timestamptz)", timestamp(job.run_at)
+            else:
+                return (await _insert(sql, [job]))[0]
+            return (await sql(f"SELECT jetbox.{call}::text", *_params(job), last))[0]
+
+    async def many(self, sql: SQL, jobs: Iterable[NewJob]) -> list[str]:
+        with self._around(jobs) as copies:
+            return await _insert(sql, copies)
+
+    async def after(self, sql: SQL, ids: Iterable[JobID], job: NewJob) -> str:
+        with self._around([job]) as [job]:
+            if special := _special_options(job):
+                raise JetboxError(
+                    f"the job {job.name} runs after other jobs, so it cannot have {special[0]}: remove it"
+                )
+            if "batch" in job.payload:
+                raise JetboxError(f"the job {job.name} has an argument named batch, which after reserves: rename it")
+            job._form = (job._form or Form()) | Form(batch=True)
+            members = "{" + ",".join(map(str, ids)) + "}"
+            return (await sql(f"SELECT jetbox.after(%s::text::uuid[], {_JOB})::text", members, *_params(job)))[0]
+
+    async def every(self, sql: SQL, name: str, cron: str, job: NewJob, time_zone: str, overlap: Overlap) -> None:
+        with self._around([job]) as [job]:
+            if special := _special_options(job):
+                raise JetboxError(f"the job of the schedule {name} cannot have {special[0]}: remove it")
+            # Otherwise all future runs would join the trace of the request that created the schedule.
+            job.headers = {header: value for header, value in job.headers.items() if header not in _TRACE_HEADERS}
+            call = f"every(%s::text, %s::text, {_JOB}, time_zone => %s::text, overlap => %s::text)"
+            await sql(f"SELECT jetbox.{call}::text", name, cron, *_params(job), time_zone, overlap)
+
+
+async def _insert(sql: SQL, jobs: Sequence[NewJob]) -> list[str]:
+    rows = []
+    for index, job in enumerate(jobs):
+        try:
+            rows.append(_row(job))
+        except (TypeError, ValueError) as error:
+            raise JetboxError(f"job at index {index} ({job.name}): {error}") from error
+    try:
+        return await sql("SELECT jetbox.enqueue_many(%s::text::json)::text", json.dumps(rows))
+    except Exception as error:
+        _, prefix, reason = str(error).partition("job at index")
+        if sqlstate(error) != "23514" or not prefix:
+            raise
+        raise JetboxError(prefix + reason.partition("\n")[0]) from None  # an ORM's message quotes the payloads

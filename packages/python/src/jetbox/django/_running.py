@@ -1,0 +1,89 @@
+"""Runs a task as a job, and sends Django's signals."""
+
+import inspect
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from contextvars import ContextVar
+from functools import partial
+from traceback import format_exception
+from typing import Any
+
+from asgiref.sync import async_to_sync
+from django.utils import timezone
+
+from .._attempt import Attempt, is_failure
+from .._job import Definition, Job
+from .._outcomes import Declined, JetboxError, Permanent
+from ._database import fresh_connections
+from ._framework import PACKAGE, SUCCESSFUL, Status, Task, TaskContext, TaskError, TaskResult, signals
+from ._options import options_of
+from ._results import new_result, update
+from ._tasks import parameters, subject
+
+_current: ContextVar[tuple[Job, TaskResult]] = ContextVar("jetbox_job")  # each job has a context of its own
+
+
+def current_job() -> Job:
+    """Return the job that the calling task is running, with its idempotency key, progress and cursor."""
+    try:
+        return _current.get()[0]
+    except LookupError:
+        raise JetboxError("no task is running: call current_job in a task that a worker or run_enqueued runs") from None
+
+
+def define(task: Task, sender: type) -> Definition:
+    given = options_of(task) | {"queue": task.queue_name}
+    plain = {key: subject(value) if isinstance(value, Task) else value for key, value in given.items()}
+    call, observe = partial(_call, task, sender), partial(_observe, task, sender)
+    return Definition(
+        task.module_path, plain, given.get("transactional", False), False, parameters(task), call, observe
+    )
+
+
+def _call(task: Task, sender: type, attempt: Attempt, tx: None) -> Any:
+    result, (args, kwargs) = _current.get()[1], attempt.arguments
+    signals.task_started.send(sender, task_result=result)
+    value = task.call(*([TaskContext(task_result=result)] if task.takes_context else []), *args, **kwargs)
+    # async_to_sync runs the task's queries in this thread, which has the transaction.
+    return async_to_sync(_awaited)(value) if inspect.isawaitable(value) else value
+
+
+async def _awaited(value: Any) -> Any:
+    while inspect.isawaitable(value):
+        value = await value
+    return value
+
+
+@contextmanager
+def _observe(task: Task, sender: type, attempt: Attempt) -> Iterator[None]:
+    """Enclose the task's transaction, so that task_finished reports a success only after the commit."""
+    job, now = attempt.job, timezone.now()
+    result = new_result(task, job.id, *attempt.arguments, status=Status.RUNNING, enqueued_at=job.enqueued_at)
+    update(result, started_at=now, last_attempted_at=now, worker_ids=[task.backend] * job.attempt)
+    _current.set((job, result))
+    with nullcontext() if attempt.in_test else fresh_connections():
+        try:
+            yield
+        except BaseException as error:
+            if is_failure(error):
+                kind = f"{type(error).__module__}.{type(error).__qualname__}"
+                result.errors.append(TaskError(exception_class_path=kind, traceback="".join(format_exception(error))))
+                update(result, status=Status.FAILED, finished_at=timezone.now())
+                signals.task_finished.send_robust(sender, task_result=result)
+            raise
+        value = attempt.result.result if isinstance(attempt.result, Declined) else attempt.result
+        update(result, status=SUCCESSFUL, finished_at=timezone.now(), _return_value=value)
+        signals.task_finished.send_robust(sender, task_result=result)
+
+
+def _demote_retries(record: logging.LogRecord) -> bool:
+    """Turn Django's error about a failed retry into a warning, because each error is mailed to ADMINS."""
+    current = _current.get(None)
+    permanent = record.exc_info and isinstance(record.exc_info[1], Permanent)
+    if record.levelno == logging.ERROR and current and current[0].attempt > 1 and not permanent:
+        record.levelno, record.levelname = logging.WARNING, "WARNING"
+    return True
+
+
+logging.getLogger(PACKAGE).addFilter(_demote_retries)

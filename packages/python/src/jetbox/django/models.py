@@ -1,0 +1,1 @@
+"""jetbox has no models, but Django sends pre_migrate only for apps that have this module."""

@@ -1,0 +1,90 @@
+"""SQLAlchemy jobs get the application's own kind of session."""
+
+import unittest
+from typing import Any
+
+import behavior
+from adapters import engine_url
+from sqlalchemy import create_engine, event, select, text
+from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sessionmaker
+from support import working
+
+from jetbox import Jetbox, Job, Permanent
+from jetbox.sqlalchemy import AsyncSQLAlchemy, SQLAlchemy
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Effect(Base):
+    __tablename__ = "effect"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    step: Mapped[str]
+    n: Mapped[int]
+
+
+class ShopSession(Session):
+    pass
+
+
+class SessionTests(unittest.TestCase):
+    def test_a_session_behaves_alike_in_tests_and_in_the_worker(self) -> None:
+        engine = create_engine(engine_url())
+        self.addCleanup(engine.dispose)
+        sessions = sessionmaker(engine, class_=ShopSession, binds={Effect: engine})
+        jobs = Jetbox(SQLAlchemy(sessions), around_enqueue=[behavior.send_tenant], around_run=[behavior.read_tenant])
+
+        @event.listens_for(sessions, "after_begin")
+        def set_tenant(session: Session, transaction: object, connection: Any) -> None:
+            connection.execute(text("SELECT set_config('shop.tenant', :name, true)"), {"name": behavior.tenant.get()})
+
+        @jobs.transactional("session")
+        def careless(job: Job, session: Session, fail: bool) -> None:
+            self.assertIsInstance(session, ShopSession)
+            with session.begin():
+                self.assertEqual(session.scalar(text("SHOW shop.tenant")), "acme")
+                session.add(Effect(step="session", n=1))
+            session.add(Effect(step="session", n=2))
+            session.flush()
+            session.rollback()
+            with session:
+                session.add(Effect(step="session", n=3))
+                session.flush()
+            session.add(Effect(step="session", n=4))
+            if fail:
+                session.commit()
+                raise Permanent("too late")
+
+        effects = select(Effect.n).filter_by(step="session").order_by(Effect.n)
+        with sessions() as session:
+            jobs.enqueue_many(session, [careless.prepare(False), careless.prepare(True)])
+            self.assertRaises(Permanent, jobs.run_enqueued, session)
+            self.assertEqual(list(session.scalars(effects)), [1, 3, 4])
+        with sessions() as session, working(jobs):
+            ids = jobs.enqueue_many(session, [careless.prepare(False), careless.prepare(True)])
+            session.commit()
+            self.assertEqual([jobs.wait_for(id, timeout=60).state for id in ids], ["done", "dead"])
+            self.assertEqual(list(session.scalars(effects)), [1, 3, 4])
+
+
+class AsyncSessionTests(unittest.IsolatedAsyncioTestCase):
+    async def test_the_objects_of_a_test_show_the_changes_of_a_decorated_job(self) -> None:
+        engine = create_async_engine(engine_url())
+        self.addAsyncCleanup(engine.dispose)
+        sessions = async_sessionmaker(engine)
+        jobs = Jetbox(AsyncSQLAlchemy(sessions))
+
+        @jobs.transactional("change")
+        @behavior.decorated
+        async def change(job: Job, session: AsyncSession, changed: int, deleted: int) -> None:
+            (await session.get_one(Effect, changed)).n += 1
+            await session.delete(await session.get_one(Effect, deleted))
+
+        async with sessions() as session:
+            session.add_all([changed := Effect(step="", n=1), deleted := Effect(step="", n=1)])
+            await session.flush()
+            await change.aenqueue(session, changed.id, deleted.id)
+            await jobs.arun_enqueued(session)
+            self.assertEqual((changed.n, deleted in session), (2, False))
