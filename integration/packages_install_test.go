@@ -14,6 +14,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
@@ -38,7 +40,7 @@ func TestPackages_RunTheirExamplesWhenInstalledIntoEmptyProjects(t *testing.T) {
 		t.Parallel()
 		d := newProject(t)
 		d.env = append(d.env, "JETBOX_CLONE="+filepath.Dir(dist))
-		d.follow("../packages/node/README.md", "Get started", func(code string) string { return strings.Replace(code, "npm install jetbox", npmInstall, 1) })
+		d.follow("../packages/node/README.md", "Get started", func(code string) string { return code })
 		d.shell("npx tsc --noEmit --strict --module nodenext --skipLibCheck --types node *.ts")
 	})
 	const readme, released = "../packages/python/README.md", "released/python/77c75df.md"
@@ -89,6 +91,8 @@ func newProject(t *testing.T) *deployment {
 	d := &deployment{lab: newBareLab(t)}
 	mustExecute(t, d.dir, []string{"DATABASE_URL=" + d.url}, d.jetbox(), "migrate", "down", "--to", "0", "--yes")
 	db := d.db.Config().ConnConfig
+	// Django's connection is idle while the binary installs the schema.
+	d.exec(`ALTER DATABASE ` + pgx.Identifier{db.Database}.Sanitize() + ` RESET idle_session_timeout`)
 	d.dir, d.env = t.TempDir(), []string{
 		"DATABASE_URL=" + d.url, "PGHOST=" + db.Host, fmt.Sprint("PGPORT=", db.Port), "PGUSER=" + db.User, "PGPASSWORD=" + db.Password, "PGDATABASE=" + db.Database,
 		"JETBOX_BINARY=", "NATS_URL=", "npm_config_prefer_offline=true", "npm_config_audit=false",
