@@ -18,7 +18,7 @@ func (f Facts) embeddedServers() (list []Holdup) {
 		h := Holdup{
 			Level: Slow, Check: EmbeddedNATS, What: "A process on " + d.Host + " has a problem with the embedded NATS server.",
 			Why:  "It reports: " + strings.ReplaceAll(d.Details.Trouble, "\n", "; ") + ".",
-			Next: "See that process's log. If its disk is full or read-only, fix the disk, and the server restarts automatically",
+			Next: "See that process's log. If its disk is full or read-only, fix the disk, and the server restarts automatically. If it cannot reach the leader, check the leader's log and --advertise",
 		}
 		if f.Outbox.Leader == "" {
 			h.Level, h.Messages = Stopped, f.Outbox.Pending
