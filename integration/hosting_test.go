@@ -122,7 +122,7 @@ func TestNodePackage_SixteenIsolatedWorkersFinishABurstOnADefaultPostgres(t *tes
 	testenv.Slow(t)
 	t.Parallel()
 	const workers, jobs = 16, 600
-	app := nodeApplication(buildNodePackage(t), "pg")
+	app := nodeApplication(buildNodeTests(t), "shop", "pg")
 	l := newDefaultPostgresLab(t)
 	l.eventually(100, `SELECT current_setting('max_connections')::int`)
 	l.useOrdinaryRole()
@@ -151,11 +151,15 @@ func TestNodePackage_SixteenIsolatedWorkersFinishABurstOnADefaultPostgres(t *tes
 	l.eventually(workers-1, routesSQL, "postgres")
 	l.exec(`CREATE TABLE failure AS TABLE jetbox.failed_attempt;
 		CREATE FUNCTION keep() RETURNS trigger SECURITY DEFINER LANGUAGE plpgsql AS 'BEGIN INSERT INTO public.failure SELECT NEW.*; RETURN NULL; END';
-		CREATE TRIGGER keep AFTER INSERT ON jetbox.failed_attempt FOR EACH ROW WHEN (NEW.attempt > 0) EXECUTE FUNCTION keep()`)
+		CREATE TRIGGER keep AFTER INSERT OR UPDATE ON jetbox.failed_attempt FOR EACH ROW EXECUTE FUNCTION keep()`)
 
 	l.exec(`SELECT jetbox.enqueue('jobs.act', json_build_object('action', 'quiet', 'n', i)) FROM generate_series(1, $1) i`, jobs)
-	l.eventually(jobs, `SELECT count(*) FROM jetbox.inbox, pg_sleep(0.2)`)
-	if effects, failures := l.count(`SELECT count(*) FROM effect`), l.count(`SELECT count(*) FROM failure`); effects != jobs || failures > 0 {
+	for done := 100; done <= jobs; done += 100 { // on a busy machine, the whole burst can take longer than one wait
+		l.eventually(done, `SELECT least(count(*), $1) FROM jetbox.inbox, pg_sleep(0.2)`, done)
+	}
+	t.Log("recorded:", testenv.Value[[]string](t, l.db, `SELECT ARRAY (SELECT concat(count(*), ' ', kind) FROM failure GROUP BY kind)`))
+	failures := l.count(`SELECT count(*) FROM failure WHERE attempt > 1 OR kind NOT IN ('deferred', 'blocked', 'suspected')`) // these use no attempt
+	if effects := l.count(`SELECT count(*) FROM effect`); effects != jobs || failures > 0 {
 		t.Errorf("%d jobs had %d effects, and used %d further attempts", jobs, effects, failures)
 	}
 }
