@@ -180,15 +180,6 @@ func (d *deployment) commitsABacklogOnceUnlessItIsCancelled() {
 		SELECT DISTINCT (payload->>'n')::int FROM jetbox.outbox JOIN jetbox.inbox USING (message_id) WHERE cancelled IS NOT TRUE ORDER BY 1)`)
 }
 
-// failsJobs checks that the job for each action becomes a dead letter with a matching reason.
-func (d *deployment) failsJobs(reasons map[string]string) {
-	d.replica("worker")
-	for action, reason := range reasons {
-		id := d.send("act", fmt.Sprintf(`{"action": %q, "n": 5}`, action))
-		d.eventually(1, `SELECT count(*) FROM jetbox.dead_letter WHERE message_id = $1 AND reason ~ $2`, id, reason)
-	}
-}
-
 func (d *deployment) makesOnlyTheJobThatCrashesItADeadLetter() {
 	const innocent = 40
 	worker := d.replica("worker")
