@@ -1,4 +1,3 @@
-import { setTimeout as sleep } from 'node:timers/promises'
 import { call as callHandler, checkCursor, type Outcome } from './call.js'
 import type { Config } from './config.js'
 import { type Daemon, type Logger, start } from './daemon.js'
@@ -102,9 +101,8 @@ export class Worker<Tx> {
         this.send({ call, ...failure(error) })
         if (!(error instanceof Snooze || error instanceof AlreadyEnded)) await this.report(error, context)
       } else {
-        // Holding the slot leaves the other jobs to the slots that have a connection, and spares Postgres a flood of logins.
-        if (!signal.aborted) await sleep(500 + 1000 * Math.random())
-        this.send({ type: 'deferred', call, error: describe(error), seconds: 1 })
+        // The daemon lowers the concurrency. The delay is short, because it also pauses the slots that have a connection.
+        this.send({ type: 'deferred', call, error: describe(error), seconds: 0.1 })
       }
     } finally {
       this.running.delete(call)
