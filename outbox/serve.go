@@ -131,7 +131,11 @@ func (l *leader) runPipeline(ctx, work context.Context, s *declared.Stream, stuc
 	// jetbox.waiting, and then failed before it saw the result of the COMMIT.
 	wait.Signal(l.waiting)
 	if s.Generation.Swap(p.ledger.Generation) < 0 {
-		l.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "relay is publishing to a stream",
+		level := slog.LevelInfo
+		if l.cfg.OwnBroker {
+			level = slog.LevelDebug // the route to the embedded server is always the same
+		}
+		l.cfg.Logger.LogAttrs(ctx, level, "relay is publishing to a stream",
 			slog.String("stream", s.Config.Name), slog.Int64("epoch", l.lease.Epoch), slog.String("route", p.publisher.Route()))
 	}
 	return p.Run(ctx, work)
