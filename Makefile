@@ -17,6 +17,8 @@ services: build ## run three example services, two of which subscribe to the eve
 # GOTEST shows each package as it finishes, then what failed and what was skipped, with the reasons. It never reruns a failed
 # test: an occasional duplicate or loss is exactly the kind of bug that these tests exist to catch.
 GOTEST := go tool gotestsum --format pkgname-and-test-fails
+# Test binaries link faster without debug information, which stack traces do not need. make lint runs go vet.
+TESTFLAGS := -count=1 -vet=off -ldflags='-s -w'
 
 # The tests of whole systems run one package at a time, because they would starve the other tests of CPU time.
 SYSTEMS = ./internal/admin/endings ./integration ./integration/differential
@@ -28,13 +30,13 @@ CORE = $(shell go list ./outbox ./inbox/... ./outbox/... ./internal/... | grep -
 SLOW = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '$$1 ~ "/internal/" && /testenv/ { print $$1 }')
 
 test: ## run the quick tests against real servers (about four minutes on two cores)
-	@$(GOTEST) --hide-summary=skipped --packages="$(filter-out $(SLOW),$(ALL))" -- -short -count=1 -timeout 15m -p 3 -parallel 4
+	@$(GOTEST) --hide-summary=skipped --packages="$(filter-out $(SLOW),$(ALL))" -- $(TESTFLAGS) -short -timeout 15m -p 3 -parallel 4
 
 .PHONY: test-slow
 test-slow: ## run all tests, with the race detector for the relay and the worker (about an hour on two cores)
-	@$(GOTEST) --packages="$(filter-out $(CORE),$(ALL))" -- -count=1 -timeout 35m -p 4
-	@$(GOTEST) --packages="$(CORE)" -- -count=1 -timeout 35m -p 3 -race
-	$(GOTEST) --packages="$(SYSTEMS)" -- -count=1 -timeout 45m -p 1
+	@$(GOTEST) --packages="$(filter-out $(CORE),$(ALL))" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3
+	@$(GOTEST) --packages="$(CORE)" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3 -race
+	$(GOTEST) --packages="$(SYSTEMS)" -- $(TESTFLAGS) -timeout 45m -p 1 -parallel 4
 	cd deploy/check && go test -count=1 .
 	cd examples && go test -count=1 ./...
 
@@ -83,6 +85,10 @@ compare: ## benchmark jetbox against River (about five minutes)
 compare-node: build ## benchmark the package for Node against pg-boss and graphile-worker (needs Node 22.18; about six minutes)
 	cd packages/node && npm ci && npm run build
 	cd compare/node && npm ci && JETBOX_BINARY=$(CURDIR)/bin/jetbox go run .
+
+.PHONY: compare-python
+compare-python: build ## benchmark the package for Python against Celery (needs the programs in compare/python/environment.yml)
+	cd compare/python && JETBOX_BINARY=$(CURDIR)/bin/jetbox go run .
 
 picture: ## regenerate docs/dashboard.png from sample data
 	PICTURE=$(CURDIR)/docs/dashboard.png go test -count=1 -run TestPicture ./internal/admin/dashboard
