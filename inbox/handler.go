@@ -101,7 +101,7 @@ type Limits struct {
 	// context is cancelled that long before WorkerConfig.DrainTimeout ends.
 	Grace time.Duration
 	// RetryDelay is the delay after the first failed attempt. It doubles after each further attempt, and jitter shortens it by up to
-	// half. Zero means the worker's. If this field or MaxRetryDelay is set, WorkerConfig.Retry does not apply to the handler.
+	// half. Zero means the worker's delay. If this field or MaxRetryDelay is set, WorkerConfig.Retry does not apply to the handler.
 	RetryDelay time.Duration
 	// MaxRetryDelay is the longest delay between attempts. Zero means the longest of RetryDelay, five minutes and 1/24 of GiveUpAfter.
 	MaxRetryDelay time.Duration

@@ -90,7 +90,7 @@ func (w *queueWorker) run(ctx context.Context) error {
 	})
 }
 
-// quietTries is how often a worker looks for its stream before it logs that it is waiting. That takes about three seconds.
+// quietTries is how many times a worker checks for its stream before it logs that it is waiting. That takes about three seconds.
 const quietTries = 8
 
 // persist calls try repeatedly, with exponential backoff, until try reports that it is finished or ctx is done. It logs
@@ -99,7 +99,7 @@ func (w *queueWorker) persist(ctx context.Context, what string, try func() (over
 	delays := backoff.NewExponentialBackOff()
 	delays.InitialInterval, delays.MaxInterval = 100*time.Millisecond, 5*time.Second
 	var before error
-	var missing int // how often in a row the stream has not been found
+	var missing int // how many times in a row the stream has not been found
 	for ctx.Err() == nil {
 		start := time.Now()
 		over, err := try()

@@ -4,7 +4,7 @@ CREATE TABLE jetbox.broker_route (
 	epoch    bigint NOT NULL,
 	owner    text   NOT NULL,
 	route    text   NOT NULL, -- local, direct or postgres
-	lock_key int    NOT NULL, -- of the advisory lock that the process holds while it is running
+	lock_key int    NOT NULL, -- the key of the advisory lock that the process holds while it is running
 	PRIMARY KEY (epoch, owner)
 );
 

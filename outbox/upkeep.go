@@ -24,7 +24,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/turns"
 )
 
-// upkeep is what a leader does beside publishing, one duty after another.
+// upkeep runs the leader's periodic maintenance tasks, one at a time.
 type upkeep struct {
 	conn       *pgx.Conn
 	inUse      *semaphore.Weighted // guards conn, which the Giver borrows

@@ -43,7 +43,7 @@ type cli struct {
 	API          apiCommand          `cmd:"" name:"api" help:"Serve the jobs API and the dashboard. The API accepts jobs over HTTP and returns their results." example:"jetbox api --http-addr 127.0.0.1:8080 --default-subject jobs.default"`
 	Token        tokenCommand        `cmd:"" help:"Create, list and revoke tokens for the jobs API."`
 	Status       statusCommand       `cmd:"" help:"Show job counts, running processes and current problems." example:"jetbox status --watch"`
-	Stats        statsCommand        `cmd:"" help:"Show statistics for each handler. They say how many jobs it has finished and failed, and how long they waited and ran. Percentiles are estimates, and the backlog is sampled once a minute." example:"jetbox stats --since 24h"`
+	Stats        statsCommand        `cmd:"" help:"Show statistics for each handler. They include how many jobs it has finished and failed, and how long they waited and ran. Percentiles are estimates, and the backlog is sampled once a minute." example:"jetbox stats --since 24h"`
 	Health       healthCommand       `cmd:"" help:"Check whether the jetbox process on this machine is ready. The exit code is 0 if it is, and 1 otherwise." example:"jetbox health --http-addr 127.0.0.1:8080"`
 	Tail         tailCommand         `cmd:"" help:"Follow jobs as they are published, finish or die. Press Ctrl-C to stop." example:"jetbox tail 'jobs.>'"`
 	List         listCommand         `cmd:"" help:"List the jobs that match a filter, newest first." example:"jetbox list --subject jobs.email --status retrying"`

@@ -17,7 +17,7 @@ import (
 type pools struct {
 	shared *pgxpool.Pool // for the worker, the heartbeats and the readiness checks
 	api    *pgxpool.Pool // the same as shared, unless handlers run on that pool
-	pages  *pgxpool.Pool // for the dashboard and the metrics, so that a slow page delays no job
+	pages  *pgxpool.Pool // for the dashboard and the metrics, so that a slow page does not delay jobs
 }
 
 // httpConnections returns how many connections HTTP requests can open in addition to the shared pool.
@@ -37,7 +37,7 @@ func (s *settings) openPools(ctx context.Context, db *pgxpool.Config, limit int)
 	if s.pools.pages, err = s.pool(ctx, db, min(size, 2)); err != nil {
 		return err
 	}
-	if node.RunsTransactions(s.handlers) { // handlers need other session settings than the API, and can hold a connection for hours
+	if node.RunsTransactions(s.handlers) { // handlers need different session settings from the API, and can hold a connection for hours
 		if s.pools.api, err = s.pool(ctx, db, size); err != nil {
 			return err
 		}

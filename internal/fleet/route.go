@@ -45,7 +45,7 @@ type dialer func(address string) (net.Conn, error)
 // Dial is called by nats.go.
 func (d dialer) Dial(_, address string) (net.Conn, error) { return d(address) }
 
-// options returns more, followed by the options for a connection that uses d.
+// options returns the options in "more", followed by the options for a connection that uses d.
 func (d dialer) options(more []nats.Option) []nats.Option {
 	return append(slices.Clip(more), nats.NoReconnect(), nats.SkipHostLookup(), nats.SetCustomDialer(d))
 }

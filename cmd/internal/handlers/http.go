@@ -33,7 +33,7 @@ type HTTPConfig struct {
 	AllowPrivate bool          // a public name may resolve to a private address
 	Final        []int         // the statuses that make a job a dead letter; nil means most 3xx and 4xx statuses
 	RetryDelay   time.Duration // the worker's; zero means 1 s
-	Patient      bool          // the worker chooses all delays, because the handler sets them or is retried for longer than a deployment takes
+	Patient      bool          // the worker chooses all delays, because the handler sets its own delays or is retried for longer than a deployment takes
 	Logger       *slog.Logger  // nil: slog.Default()
 
 	// Again reads Header and SignWith anew, because their files may be replaced at any time. Nil: they never change.

@@ -28,7 +28,7 @@ type Calls struct {
 
 	mu  sync.Mutex
 	all map[*Call]struct{}
-	ids map[uuid.UUID]int // the number of calls in all for each message
+	ids map[uuid.UUID]int // for each message, the number of its calls in the field "all"
 }
 
 // Expose marks the calls that are currently running, so that Longer returns them regardless of their duration.

@@ -12,10 +12,10 @@ import (
 )
 
 const (
-	// growDelay is how long a pool must have been short of connections before it grows. Statements that merely coincide
+	// growDelay is how long a pool must have been short of connections before it grows. Statements that overlap only briefly
 	// therefore share one connection.
 	growDelay = 50 * time.Millisecond
-	// growPeriod is how long the pool may grow after that, and how long it does not after Postgres has refused a connection.
+	// growPeriod is how long the pool may grow after that, and how long growth is suspended after Postgres has refused a connection.
 	growPeriod = 2 * time.Second
 	// backgroundDelay is how long a background task waits for a pool's only connection.
 	backgroundDelay = 500 * time.Millisecond

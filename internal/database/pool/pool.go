@@ -14,7 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// A pool soon closes the connections that a burst has opened, to leave them to the application. checkEvery must exceed idleTime: each
+// A pool soon closes the connections that a burst has opened, to free them for the application. checkEvery must exceed idleTime: each
 // check reverses the order in which pgxpool hands out idle connections, so an occasional query would keep two of them open.
 const (
 	idleTime   = 5 * time.Second

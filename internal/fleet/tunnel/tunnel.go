@@ -50,7 +50,7 @@ type Endpoint struct {
 	closed  bool
 }
 
-// New returns an endpoint that others can dial by its name, which must be unique. It joins each incoming connection to the
+// New returns an endpoint that other processes can dial by its name, which must be unique. It joins each incoming connection to the
 // connection that accept returns. If accept is nil, the endpoint can only dial.
 func New(name string, accept func() (net.Conn, error)) *Endpoint {
 	return &Endpoint{channel: channelOf(name), accept: accept, maxUsage: maxUsage, pending: make(chan struct{}, 1), links: map[string]*link{}}

@@ -142,7 +142,7 @@ func isRefusal(err error) bool {
 	return errors.Is(err, errLarge) || ok && (e.Code == "23514" || slices.Contains([]string{"22", "54"}, e.Code[:2]))
 }
 
-// pinSQL lets the inbox record events whose IDs lie in the future, because their publisher has brought them forward.
+// pinSQL lets the inbox record events whose IDs lie in the future, because their publisher sent them ahead of schedule.
 const pinSQL = `SELECT jetbox.pin_ids($1::text[]::uuid[])`
 
 func (im *Importer) insert(ctx context.Context, next position, events []event) error {

@@ -14,10 +14,10 @@ import (
 const (
 	borrowTimeout  = 100 * time.Millisecond // how long a periodic task may delay a turn
 	connectTimeout = 5 * time.Second
-	keepOpen       = 20 * time.Second // how long an unneeded connection stays open, and how long a refused one is not tried again
+	keepOpen       = 20 * time.Second // how long an unneeded connection stays open, and the retry delay after a refused connection
 )
 
-// Connections provides the Giver's connection. The Giver has one of its own only while messages hold turns. At other times, and if
+// Connections provides the Giver's connection. The Giver has a dedicated connection only while messages hold turns. At other times, and if
 // Postgres refuses another connection, it borrows the connection of the leader's periodic tasks.
 type Connections struct {
 	Shared *pgx.Conn

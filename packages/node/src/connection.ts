@@ -16,7 +16,7 @@ export interface Connection {
 
 export function cannotPassOn(setting: string): JetboxError {
   const fix = 'pass url to new Jetbox(), with a connection string that is equally secure'
-  return new JetboxError(`the jetbox process cannot take over the setting "${setting}" from your pool: ${fix}`)
+  return new JetboxError(`the jetbox process cannot inherit the setting "${setting}" from your pool: ${fix}`)
 }
 
 /** Calls `use` with a connection string. Certificates and keys are in a private directory until it has finished. */
@@ -79,7 +79,7 @@ function tlsParameters(connection: Connection, store: (name: string, pem: unknow
   }
 }
 
-/** Node has its own list of authorities, and a slim container image has no other. */
+/** Node has its own list of certificate authorities, and a slim container image has no system list. */
 function trustedByNode(): readonly string[] {
   const { getCACertificates } = tls as { getCACertificates?(): string[] } // since Node 22.15
   if (getCACertificates) return getCACertificates()

@@ -11,7 +11,7 @@ export interface Logger {
   error(message: string): void
 }
 
-/** How the binary names itself in its advice. */
+/** The name that the binary uses for itself when it suggests commands. */
 export const command = { JETBOX_COMMAND: 'npx jetbox' }
 
 /** Returns the path of the jetbox binary. */

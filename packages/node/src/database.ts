@@ -24,7 +24,7 @@ export interface Database<Tx extends Db, Db = Tx> {
   commitWith?(tx: Tx, sql: string, params: string[]): Promise<void>
   /** @deprecated jetbox asks Postgres instead. */
   hasEnded?(tx: Tx): boolean
-  /** @internal Replaces `pool` for a library that has no pool of node-postgres, or creates it later. */
+  /** @internal Replaces `pool` for a library that has no node-postgres pool, or creates it later. */
   describeSource?(): Promise<Source>
 }
 

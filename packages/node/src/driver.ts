@@ -7,7 +7,7 @@ import { JetboxError } from './outcomes.js'
 export interface Driver<Tx extends Db, Db = Tx> extends Database<Tx, Db> {
   /** Runs statements outside of any transaction. */
   root?: Db
-  /** Whether tx refuses statements once its transaction has ended, so that it can be rolled back under a handler. */
+  /** Whether tx refuses statements after its transaction ends, which allows a rollback while a handler is running. */
   revokesTx?: boolean
   /** Whether `transaction` rejects if Postgres answers COMMIT with ROLLBACK. */
   confirmsCommit?: boolean

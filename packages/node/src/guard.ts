@@ -1,4 +1,4 @@
-// Most libraries send their statements to a client of node-postgres, which runs them even after the transaction has ended
+// Most libraries send their statements to a node-postgres client, which runs them even after the transaction has ended
 // and the pool has given the client to another caller. The adapters therefore give the library a guarded client.
 import { abortedError, endedError, sharedClient } from './driver.js'
 import { JetboxError } from './outcomes.js'

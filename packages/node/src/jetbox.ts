@@ -55,7 +55,7 @@ export class Jetbox<Tx extends Db, Db = Tx> {
     this.tests = new TestRunner(options.db, this.jobs, this.middleware)
   }
 
-  /** Like the other form, with a schema that is checked by `enqueue`, and parses the payload for the handler. */
+  /** Like the other overload, with a schema that validates in `enqueue` and parses the payload for the handler. */
   job<Input, Payload, Result, Refusal = never>(
     name: string,
     options: JobOptions<Result, Refusal> & { schema: Schema<Input, Payload> },
@@ -70,7 +70,7 @@ export class Jetbox<Tx extends Db, Db = Tx> {
     return this.define(name, false, args)
   }
 
-  /** Like the other form, with a schema that is checked by `enqueue`, and parses the payload for the handler. */
+  /** Like the other overload, with a schema that validates in `enqueue` and parses the payload for the handler. */
   transactional<Input, Payload, Result, Refusal = never>(
     name: string,
     options: JobOptions<Result, Refusal> & { schema: Schema<Input, Payload> },
@@ -103,7 +103,7 @@ export class Jetbox<Tx extends Db, Db = Tx> {
     this.middleware.push(middleware)
   }
 
-  /** Enqueues jobs of any kinds in one statement, and returns their IDs in order. If one is invalid, none is enqueued. */
+  /** Enqueues jobs of any kind in one statement and returns their IDs in order. If one is invalid, none is enqueued. */
   enqueueMany(tx: Db, jobs: readonly PreparedJob[]): Promise<string[]> {
     return this.producer.enqueue(tx, jobs)
   }
@@ -113,7 +113,7 @@ export class Jetbox<Tx extends Db, Db = Tx> {
     return status(this.options.db, db, id)
   }
 
-  /** Returns a job's status once it has ended in any way, or rejects with a TimeoutError. Commit the job first. */
+  /** Returns a job's status once it ends, with any outcome, or rejects with a TimeoutError. Commit the job first. */
   waitFor<Result = unknown>(db: Db, id: string, options: WaitOptions): Promise<JobStatus<Result>> {
     return waitFor(current => this.status<Result>(db, current), id, options)
   }

@@ -12,9 +12,9 @@ export interface OutgoingJob {
 
 /** Each method must call `next` once. It can throw an error of its own, but cannot turn a failure into a success. */
 export interface Middleware<Tx = unknown> {
-  /** Surrounds each statement that enqueues jobs. `next` returns their IDs. */
+  /** Wraps each statement that enqueues jobs. `next` returns their IDs. */
   enqueue?(jobs: readonly OutgoingJob[], next: () => Promise<string[]>): unknown
-  /** Surrounds each attempt, inside the transaction if the job has one. `next` returns the handler's result. */
+  /** Wraps each attempt, inside the transaction if the job has one. `next` returns the handler's result. */
   run?(job: JobContext & { payload: unknown; tx?: Tx }, next: () => Promise<unknown>): unknown
 }
 

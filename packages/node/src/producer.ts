@@ -104,7 +104,7 @@ export class Producer<Db> {
       const outgoing: OutgoingJob = { name: kind.name, payload, key: options.key, headers: { ...options.headers } }
       return { encoded, outgoing }
     })
-    // Waiting only if necessary sends the statement before the COMMIT of a caller who has forgotten to await it.
+    // Wait only if necessary, so that the statement is sent before COMMIT even if the caller forgets to await it.
     if (checks.length > 0) await Promise.all(checks)
 
     const outgoing = entries.map(entry => entry.outgoing)

@@ -18,7 +18,7 @@ export interface ClientOptions {
   stream?: unknown
 }
 
-/** A client of node-postgres, which has combined its options, its URL and the PG* variables. */
+/** A node-postgres client, which has combined its options, its URL and the PG* variables. */
 export interface ConfiguredClient {
   connectionParameters: ClientOptions & Record<string, unknown> & { ssl?: Connection['tls'] | boolean | string }
   on(event: 'error', listener: () => void): unknown
@@ -63,7 +63,7 @@ export function fromClient(Client: ClientClass, options: ClientOptions, size: nu
   }
 }
 
-/** Describes a pool of node-postgres, or a single client that is used in its place. */
+/** Describes a node-postgres pool, or a single client that is used in its place. */
 export function fromPool(pool: (Pool & { Client?: ClientClass }) | ConfiguredClient): Source {
   if ('connectionParameters' in pool)
     return fromClient(pool.constructor as ClientClass, pool.connectionParameters, undefined)

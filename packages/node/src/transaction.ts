@@ -30,7 +30,7 @@ class LeftTransaction extends Permanent {
   }
 }
 
-/** The facts about a transaction from before the handler was called. */
+/** The state of a transaction before the handler was called. */
 export type Start = { xid: string; role: string }
 
 export const startSQL = `SELECT pg_current_xact_id()::text AS xid, current_setting('role') AS role`

@@ -49,7 +49,7 @@ class Parameters:
 
     def __init__(self, job: str, handler: Callable[..., object], leading: int, *, typed: bool) -> None:
         self._job, self.handler, self.typed = job, handler, typed
-        self._accepted = _signature(handler, leading, False)  # by the outermost decorator
+        self._accepted = _signature(handler, leading, False)  # what the outermost decorator accepts
         self._declared = _signature(handler, leading, True)
         self._all = self._declared.parameters
         self._var_keyword = next((p.name for p in self._all.values() if p.kind is p.VAR_KEYWORD), None)
@@ -86,7 +86,7 @@ class Parameters:
         return payload.get(name, None if default is Parameter.empty else default)
 
     def restore(self, payload: Any, form: Form | None) -> Arguments:
-        """Reverse store. Every argument is kept, so calling a handler that does not take it fails."""
+        """The inverse of store. Every argument is kept, so the call fails if the handler does not accept them all."""
         if form is None or not isinstance(payload, dict):
             return self._restore_leniently(payload)
         if form.get("typed") and not has_pydantic():

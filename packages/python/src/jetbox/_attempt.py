@@ -1,4 +1,4 @@
-"""One attempt of a job. The worker, its child processes and the helpers for tests all call handlers through it."""
+"""One attempt of a job. The worker, its child processes and the test helpers all call handlers through it."""
 
 import asyncio
 import base64

@@ -38,7 +38,7 @@ class Client(Generic[Tx]):
         return await self._producer.many(self._asql(tx), jobs)
 
     def after(self, tx: Tx, ids: Iterable[JobID], job: NewJob) -> str:
-        """Enqueue a job that runs when the jobs in ids have finished in any way. tx must have enqueued them."""
+        """Enqueue a job that runs when the jobs in ids have ended with any outcome. tx must have enqueued them."""
         return complete(self._producer.after(self._sql(tx), ids, job))
 
     async def aafter(self, tx: Tx, ids: Iterable[JobID], job: NewJob) -> str:
@@ -47,7 +47,7 @@ class Client(Generic[Tx]):
     def every(
         self, tx: Tx, name: str, cron: str, job: NewJob, *, time_zone: str = "UTC", overlap: Overlap = "skip"
     ) -> None:
-        """Add or change the schedule name, which enqueues job periodically."""
+        """Add or change the named schedule, which enqueues job periodically."""
         complete(self._producer.every(self._sql(tx), name, cron, job, time_zone, overlap))
 
     async def aevery(
@@ -56,7 +56,7 @@ class Client(Generic[Tx]):
         await self._producer.every(self._asql(tx), name, cron, job, time_zone, overlap)
 
     def remove_schedule(self, tx: Tx, name: str) -> bool:
-        """Remove a schedule that every has added. Returns False if it does not exist."""
+        """Remove a schedule that was added with every(). Returns False if it does not exist."""
         return bool(complete(self._sql(tx)(_REMOVE_SCHEDULE, name)))
 
     async def aremove_schedule(self, tx: Tx, name: str) -> bool:
@@ -84,7 +84,7 @@ class Client(Generic[Tx]):
         return await read_status(self._asql(tx), job_id)
 
     def wait_for(self, job_id: JobID, *, timeout: float, tx: Tx | None = None) -> JobStatus:
-        """Return the status of a job once it has finished in any way, or raise TimeoutError after timeout seconds.
+        """Return the status of a job once it has ended with any outcome, or raise TimeoutError after timeout seconds.
 
         Without tx, no connection is held between polls.
         """

@@ -26,7 +26,7 @@ _TERMS = {
 
 
 def divide(queues: set[str], only: set[str], concurrency: Concurrency, pool: int, processes: int) -> dict[str, int]:
-    """Return the concurrency of each queue. The worker runs the queues in only, or all if that is empty."""
+    """Return the concurrency of each queue. The worker runs the queues in `only`, or all if that is empty."""
     # Two connections stay free for handlers that also use the pool outside their transaction.
     total = concurrency if isinstance(concurrency, int) else pool - 2
     share = max(1, total // max(1, len(queues & only if only else queues)))

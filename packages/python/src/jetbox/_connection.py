@@ -13,7 +13,7 @@ _PASSED = (
     *("channel_binding", "require_auth", "krbsrvname", "connect_timeout"),
 )
 
-# The settings for security or the address that the daemon lacks, each with its variable and its harmless values.
+# Security and address settings that the daemon does not support, each with its variable and its harmless values.
 _UNSUPPORTED: dict[str, tuple[str, tuple[str, ...]]] = {
     "sslcrl": ("PGSSLCRL", ()),
     "sslcrldir": ("PGSSLCRLDIR", ()),

@@ -149,7 +149,7 @@ class Producer:
                     f"the job {job.name} runs after other jobs, so it cannot have {special[0]}: remove it"
                 )
             if "batch" in job.payload:
-                raise JetboxError(f"the job {job.name} has an argument named batch, which after reserves: rename it")
+                raise JetboxError(f"the job {job.name} has an argument named batch, which after() reserves: rename it")
             job._form = (job._form or Form()) | Form(batch=True)
             members = "{" + ",".join(map(str, ids)) + "}"
             return (await sql(f"SELECT jetbox.after(%s::text::uuid[], {_JOB})::text", members, *_params(job)))[0]

@@ -17,7 +17,7 @@ _PAUSE = 0.5  # seconds for which a job without a connection keeps its slot, so 
 
 
 class Threads:
-    """The pool has no limit, since the daemon has one. Unless it may grow, the caller lends it a thread with serve."""
+    """An unbounded thread pool; the daemon limits concurrency. If grow is False, the caller must run serve()."""
 
     def __init__(self, handlers: Handlers, send: Send, loop: asyncio.AbstractEventLoop, *, grow: bool = True) -> None:
         self._handlers, self._send, self._loop, self._grow = handlers, send, loop, grow
@@ -69,5 +69,5 @@ class Threads:
                 time.sleep(_PAUSE)
         del self._running[call]
         if not attempt.definition.is_async:
-            self._idle.release()  # before the reply, because a further thread would open a further connection in Django
+            self._idle.release()  # before the reply, because an extra thread would open an extra connection in Django
         self._send(reply)

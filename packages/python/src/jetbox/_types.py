@@ -1,4 +1,4 @@
-"""Converts arguments whose types JSON lacks, with Pydantic if it is installed."""
+"""Converts arguments whose types JSON cannot represent, using Pydantic if it is installed."""
 
 import dataclasses
 import inspect
@@ -80,7 +80,7 @@ class Converter:
 
 
 def converter(job: str, handler: Callable[..., object], parameter: inspect.Parameter) -> Converter | None:
-    """Return the converter for a parameter, or None if its values travel as they are."""
+    """Return the converter for a parameter, or None if its values need no conversion."""
     annotated = SimpleNamespace(__annotations__={"hint": parameter.annotation})
     try:
         hints = get_type_hints(annotated, getattr(inspect.unwrap(handler), "__globals__", {}), include_extras=True)

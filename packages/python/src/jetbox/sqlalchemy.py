@@ -29,7 +29,7 @@ _capturing = ContextVar("jetbox_capturing", default=False)
 
 
 class _Captured(Exception):
-    """Carries the arguments with which an engine was about to connect. It has no attribute for its connect_args."""
+    """Carries the arguments with which an engine was about to connect. Engines do not expose their connect_args."""
 
     cargs: list[Any]
     cparams: dict[str, Any]
@@ -37,7 +37,7 @@ class _Captured(Exception):
 
 def _capture(dialect: object, record: object, cargs: list[Any], cparams: dict[str, Any]) -> None:
     if _capturing.get():
-        captured = _Captured()  # the pool logs its message, so that must not have the password
+        captured = _Captured()  # the pool logs its message, which must not contain the password
         captured.cargs, captured.cparams = cargs, cparams
         raise captured
 

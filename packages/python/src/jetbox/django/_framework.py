@@ -31,6 +31,6 @@ TaskContext, TaskError, Status = _base.TaskContext, _base.TaskError, _base.TaskR
 TaskResultDoesNotExist = _exceptions.TaskResultDoesNotExist
 normalize_json = _base.normalize_json
 
-# The backport has other names for these two.
+# The backport uses different names for these two.
 SUCCESSFUL: Any = getattr(Status, "SUCCESSFUL", None) or Status.SUCCEEDED
 InvalidTask: Any = getattr(_exceptions, "InvalidTask", None) or _exceptions.InvalidTaskError

@@ -1,4 +1,4 @@
-"""What django.tasks has no method for. Each function is part of the current transaction."""
+"""Operations that django.tasks does not provide. Each function runs in the current transaction."""
 
 import time
 from collections.abc import Iterable
@@ -63,7 +63,7 @@ def enqueue_many(calls: Iterable[PreparedTask]) -> list[TaskResult]:
 
 
 def after(results: Iterable[TaskResult], call: PreparedTask) -> TaskResult:
-    """Enqueue a task that runs when others have finished in any way. Enqueue them in the same atomic block."""
+    """Enqueue a task that runs when others have ended with any outcome. Enqueue them in the same atomic block."""
     backend = backend_for(call.task.backend)
     if transaction.get_autocommit(backend.database.alias):
         raise JetboxError("after needs the transaction that has enqueued the other tasks: use transaction.atomic")
@@ -71,12 +71,12 @@ def after(results: Iterable[TaskResult], call: PreparedTask) -> TaskResult:
 
 
 def every(name: str, cron: str, call: PreparedTask, *, time_zone: str = "UTC", overlap: Overlap = "skip") -> None:
-    """Add or change the schedule name, which enqueues a task periodically."""
+    """Add or change the named schedule, which enqueues a task periodically."""
     backend_for(call.task.backend)._client().every(None, name, cron, call.job, time_zone=time_zone, overlap=overlap)
 
 
 def remove_schedule(name: str, *, backend: str = "default") -> bool:
-    """Remove a schedule that every has added. Returns False if it does not exist."""
+    """Remove a schedule that was added with every(). Returns False if it does not exist."""
     return backend_for(backend)._client().remove_schedule(None, name)
 
 
@@ -96,7 +96,7 @@ def status(job_id: JobID, *, backend: str = "default") -> JobStatus:
 
 
 def wait_for(job_id: JobID, *, timeout: float, backend: str = "default") -> JobStatus:
-    """Return the status of a task once it has finished in any way, or raise TimeoutError after timeout seconds."""
+    """Return the status of a task once it has ended with any outcome, or raise TimeoutError after timeout seconds."""
     pause = pauses(job_id, timeout)
     while not (current := status(job_id, backend=backend)).is_finished:
         time.sleep(next(pause))
