@@ -87,11 +87,12 @@ func TestUnique_OneWaitsAndItsRunSeesTheChangesOfAll(t *testing.T) {
 	if err := worker.Stop(); err != nil {
 		t.Fatal(err)
 	}
+	ended := l.count(`SELECT max(id) FROM jetbox.outbox`) // the view is too slow to poll for the jobs that were checked above
 	for range 10 {
 		l.exec(`INSERT INTO jetbox.outbox (subject, payload, unique_key) VALUES ($1, '{}', 'product-7')`, l.prefix+".reindex")
 		time.Sleep(10 * time.Millisecond)
 	}
-	l.eventually(0, `SELECT count(*) FROM jetbox.outbox_status WHERE state = 'pending'`)
+	l.eventually(0, `SELECT count(*) FROM jetbox.outbox_status WHERE state = 'pending' AND id > $1`, ended)
 	l.eventually(1, `SELECT count(*) FROM jetbox.waiting`)
 }
 

@@ -27,6 +27,7 @@ var applicationSQL = []string{
 	`SELECT jetbox.enqueue('jobs.a', '1', unique_key => $1::text)`,
 	`SELECT jetbox.after(ARRAY[jetbox.enqueue('jobs.a', '1', key => $1::text)], 'jobs.b')`,
 	`SELECT jetbox.schedule('jobs.a', '1', now() + '1 hour', $1::text)`,
+	`SELECT jetbox.reschedule(jetbox.schedule('jobs.a', '1', now() + '1 hour', $1::text), now() + '2 hours')`,
 	`SELECT jetbox.every('r' || $1::text, '@daily', 'jobs.a', '1')`,
 	`SELECT jetbox.answer(jetbox.enqueue('jobs.a', '1', key => $1::text), jetbox.declined())`,
 	`SELECT jetbox.answer_failed(jetbox.enqueue('jobs.a', '1', key => $1::text), 'no')`,

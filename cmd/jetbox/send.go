@@ -26,7 +26,7 @@ type sendCommand struct {
 	operatorFlags
 	Subject string            `arg:"" help:"The subject, such as jobs.email."`
 	Payload string            `arg:"" help:"The payload: JSON, @FILE to read a file, or - to read stdin."`
-	Key     string            `help:"Jobs with the same key keep their order."`
+	Key     string            `help:"On an ordered subject, jobs with the same key run in order."`
 	Header  map[string]string `mapsep:"none" help:"A header as NAME=VALUE. The flag may be repeated."`
 	In      time.Duration     `help:"Delay the job by this duration, such as 90s."`
 	Unique  uniqueFlags       `embed:"" prefix:"unique-"`

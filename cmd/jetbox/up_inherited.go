@@ -58,7 +58,7 @@ func (c upCommand) listMistakes(w console, file config.File) []string {
 	if len(s.mistakes) == 0 {
 		return nil
 	}
-	return strings.Split(errors.Join(s.mistakes...).Error(), "\n")
+	return slices.Compact(slices.Sorted(strings.SplitSeq(errors.Join(s.mistakes...).Error(), "\n")))
 }
 
 // checkInheritedNATS explains how to override an inherited NATS_URL if jetbox cannot use that server. The process does not fall back to

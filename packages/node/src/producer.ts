@@ -53,6 +53,13 @@ const afterSQL = `SELECT jetbox.after(${commonArguments}, message_ids => string_
 const everySQL = `SELECT NULL::text AS ids
   FROM jetbox.every(${commonArguments}, name => $5::text, cron => $6::text, time_zone => $7::text, overlap => $8::text)`
 
+/** Otherwise all runs of a schedule would join the trace of the request that created it. */
+function withoutTrace(job: Encoded): Encoded {
+  if (!job.headers) return job
+  const kept = Object.entries(job.headers).filter(([name]) => !/^(traceparent|tracestate|sentry-trace)$/i.test(name))
+  return { ...job, headers: Object.fromEntries(kept) }
+}
+
 const commonParams = ({ subject, payload_text, key, headers }: Encoded): (string | null)[] => [
   subject,
   payload_text,
@@ -80,7 +87,8 @@ export class Producer<Db> {
     job: PreparedJob,
     { name, cron, timeZone = 'UTC', overlap = 'skip' }: ScheduleOptions,
   ): Promise<void> {
-    await this.send(tx, [job], everySQL, encoded => [...encoded.flatMap(commonParams), name, cron, timeZone, overlap])
+    const options = [name, cron, timeZone, overlap]
+    await this.send(tx, [job], everySQL, encoded => [...encoded.map(withoutTrace).flatMap(commonParams), ...options])
   }
 
   /** `added` has the properties that jetbox will add to the payload, and that a schema may require. */

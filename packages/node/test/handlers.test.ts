@@ -61,6 +61,14 @@ test('middleware runs in order, sees inherited headers, and need not return the 
   ])
 })
 
+test('a schedule keeps its headers, but not the trace of its creator', async () => {
+  const digest = new Jetbox({ db }).job('digest', () => {})
+  await rolledBack(db, async tx => {
+    await digest.schedule(tx, null, { name: 'digest', cron: '@daily', headers: { traceparent: 'p', Tenant: 't' } })
+    assert.deepEqual((await tx.query('SELECT headers FROM jetbox.repeat')).rows, [{ headers: { Tenant: 't' } }])
+  })
+})
+
 test('an enqueue that nobody awaits is still part of its transaction', async () => {
   const [jobs, id] = [new Jetbox({ db }), randomUUID()]
   jobs.use({ enqueue: (_, next) => next() })
