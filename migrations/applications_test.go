@@ -38,7 +38,7 @@ func TestEnqueueMany_ReturnsTheIDsInOrderAndKeepsEachJobsOptions(t *testing.T) {
 func TestEnqueueMany_NamesTheInvalidJobWithoutItsPayload(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
-	for _, field := range []string{`"key": " "`, `"key": "\u0000"`, `"message_id": "7"`, `"run_at": "infinity"`, `"wait": "1s"`, `"subject": null`, `"payload_text": "private"`} {
+	for _, field := range []string{`"key": " "`, `"key": "\u0000"`, `"message_id": "7"`, `"run_at": "infinity"`, `"wait": "1s"`, `"subject": null`, `"runAt": 1`, `"payload_text": "private"`} {
 		_, err := db.Exec(t.Context(), `SELECT jetbox.enqueue_many($1::text::json)`,
 			`[{"subject": "jobs.a", "payload_text": "1"}, {"subject": "jobs.a", "payload_text": "\"private\"", `+field+`}]`)
 		if text := fmt.Sprintf("%#v", err); database.Code(err) != "23514" || !strings.Contains(text, "job at index 1") || strings.Contains(text, "private") {
@@ -47,6 +47,15 @@ func TestEnqueueMany_NamesTheInvalidJobWithoutItsPayload(t *testing.T) {
 	}
 	if n := count(t, db, `SELECT FROM jetbox.outbox`); n != 0 {
 		t.Errorf("%d jobs were enqueued, want none", n)
+	}
+}
+
+func TestJob_KeepsTheSubjectOfACancelledScheduledJob(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	testenv.Exec(t, db, `SELECT jetbox.cancel(jetbox.schedule('jobs.a', '1', now() + '1 hour'))`)
+	if count(t, db, `SELECT FROM jetbox.operator_action a, jetbox.job(a.message_id) j WHERE j ->> 'state' = 'cancelled' AND j ->> 'subject' = 'jobs.a'`) != 1 {
+		t.Error("the job is not reported as a cancelled job of jobs.a")
 	}
 }
 

@@ -10,19 +10,19 @@
 CREATE OR REPLACE FUNCTION jetbox.cancel_job(wanted uuid, actor text, consumers text[]) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
-	was_scheduled boolean;
+	details jsonb; -- the audit entry is all that remains of a scheduled job
 	outcome text := 'cancelled';
 BEGIN
 	wanted := coalesce((SELECT r.runs_as FROM jetbox.renamed_job r WHERE r.message_id = wanted LIMIT 1), wanted);
-	DELETE FROM jetbox.scheduled s WHERE s.message_id = wanted;
-	was_scheduled := FOUND;
-	IF NOT was_scheduled THEN
+	WITH deleted AS (DELETE FROM jetbox.scheduled s WHERE s.message_id = wanted RETURNING s.subject)
+	SELECT jsonb_build_object('scheduled', true, 'subject', d.subject) INTO details FROM deleted d LIMIT 1;
+	IF NOT FOUND THEN
 		outcome := jetbox.cancel_unscheduled(wanted, consumers);
 	END IF;
 	-- The trigger mark_cancelled releases the job's turn. The default time would be the start of the caller's transaction, which may be
 	-- earlier than the job itself.
 	INSERT INTO jetbox.operator_action (at, actor, action, message_id, details)
-	SELECT clock_timestamp(), cancel_job.actor, 'cancel', wanted, CASE WHEN was_scheduled THEN '{"scheduled": true}'::jsonb ELSE '{}' END WHERE outcome = 'cancelled';
+	SELECT clock_timestamp(), cancel_job.actor, 'cancel', wanted, coalesce(details, '{}') WHERE outcome = 'cancelled';
 	RETURN outcome;
 END $$;
 
@@ -56,7 +56,7 @@ EXCEPTION WHEN unique_violation THEN -- a worker or another cancellation has com
 	RETURN 'refused';
 END $$;
 
--- cancel cancels a job as part of the caller's transaction. It returns false if the job has already ended or is unknown.
+-- cancel cancels a job as part of the caller's transaction. It returns false if the job has ended, was merged or is unknown.
 CREATE OR REPLACE FUNCTION jetbox.cancel(message_id uuid) RETURNS boolean LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	SELECT CASE WHEN message_id IS NULL THEN false ELSE jetbox.cancel_job(message_id, session_user, NULL) = 'cancelled' END
 $$;

@@ -9,7 +9,13 @@ $$;
 
 -- insert_jobs is like enqueue_many, but its errors do not say which job is invalid.
 CREATE OR REPLACE FUNCTION jetbox.insert_jobs(jobs json) RETURNS SETOF uuid LANGUAGE plpgsql AS $$
+DECLARE
+	fields CONSTANT text[] := '{subject,payload_text,key,headers,message_id,unique_key,wait,longest_wait,run_at}';
+	unknown CONSTANT text := (SELECT f FROM json_array_elements(jobs) j, json_object_keys(j) f WHERE f <> ALL (fields) LIMIT 1);
 BEGIN
+	IF unknown IS NOT NULL THEN
+		RAISE EXCEPTION 'a job has the unknown field "%": use only %', left(unknown, 40), array_to_string(fields, ', ') USING ERRCODE = 'check_violation';
+	END IF;
 	RETURN QUERY WITH job AS MATERIALIZED (
 		SELECT coalesce(j.message_id, jetbox.uuidv7_at(greatest(j.run_at, clock_timestamp()))) AS id, j.subject, j.payload_text::json AS payload, j.key,
 			CASE WHEN j.message_id IS NULL THEN j.headers ELSE jetbox.with_due_time(j.headers, j.run_at) END AS headers, j.unique_key, j.wait, j.longest_wait, j.run_at

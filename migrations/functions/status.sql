@@ -57,7 +57,8 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.job(message_id uuid) RETURNS json
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
-	RETURN (SELECT json_build_object('id', s.id, 'state', CASE WHEN answer.since IS NULL THEN s.state ELSE 'done' END, 'subject', s.subject,
+	RETURN (SELECT json_build_object('id', s.id, 'state', CASE WHEN answer.since IS NULL THEN s.state ELSE 'done' END,
+		'subject', coalesce(s.subject, (SELECT max(a.details ->> 'subject') FROM jetbox.operator_action a WHERE a.message_id = s.id AND a.action = 'cancel')),
 		'declined', coalesce(answer.is_no, s.declined), 'result', coalesce(answer.result, s.result), 'reason', s.reason,
 		'waits_for', CASE WHEN answer.since IS NULL THEN s.waits_for END, 'run_at', CASE WHEN answer.since IS NULL THEN s.run_at END,
 		'enqueued_at', coalesce((SELECT c.enqueued_at FROM jetbox.current_copy(ARRAY[s.id]) c), CASE WHEN jetbox.enqueued_at(s.id, NULL) <= s.changed_at THEN jetbox.enqueued_at(s.id, NULL) END),
