@@ -4,6 +4,7 @@ import { type Database, query } from './database.js'
 import { type Definition, Job, type JobContext, type JobOptions, type Rule, type TransactionContext } from './job.js'
 import { migrate, work } from './launch.js'
 import type { Middleware } from './middleware.js'
+import { checkOptions, jobOptions } from './options.js'
 import { type Declined, JetboxError } from './outcomes.js'
 import { type PreparedJob, Producer } from './producer.js'
 import type { Schema } from './schema.js'
@@ -94,6 +95,7 @@ export class Jetbox<Tx extends Db, Db = Tx> {
     if (this.worker) throw new JetboxError(`the job ${name} was defined after run() was called: define it earlier`)
     const [options, handler] = args.length === 1 ? [{}, ...args] : args
     const definition = { name, subject, transactional, options, handler } as Definition<Tx>
+    checkOptions(name, definition.options, jobOptions)
     this.jobs.set(subject, definition)
     return new Job(definition, this.producer)
   }
@@ -118,7 +120,7 @@ export class Jetbox<Tx extends Db, Db = Tx> {
     return waitFor(current => this.status<Result>(db, current), id, options)
   }
 
-  /** Cancels a job if tx commits. It returns false if the job has already ended or is unknown. */
+  /** Cancels a job if tx commits. It returns false if the job has ended, was merged or is unknown. */
   cancel(tx: Db, id: string): Promise<boolean> {
     return this.change(tx, 'SELECT jetbox.cancel($1::text::uuid)::text AS changed', [id])
   }

@@ -6,6 +6,7 @@ import { milliseconds } from './duration.js'
 import { describe } from './errors.js'
 import type { EnqueueOptions, ScheduleOptions } from './job.js'
 import { type Middleware, type OutgoingJob, surround } from './middleware.js'
+import { checkOptions, enqueueOptions } from './options.js'
 import { JetboxError } from './outcomes.js'
 import { parse, type Schema } from './schema.js'
 
@@ -74,6 +75,7 @@ export class Producer<Db> {
   ) {}
 
   async enqueue(tx: Db, jobs: readonly PreparedJob[]): Promise<string[]> {
+    for (const { kind, options } of jobs) checkOptions(kind.name, options, enqueueOptions)
     return jobs.length === 0 ? [] : this.send(tx, jobs, enqueueSQL, encoded => [toJSON(encoded)])
   }
 

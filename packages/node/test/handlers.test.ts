@@ -69,6 +69,14 @@ test('a schedule keeps its headers, but not the trace of its creator', async () 
   })
 })
 
+test('each unknown option gets one warning', async t => {
+  const { mock } = t.mock.method(process, 'emitWarning', () => {})
+  const mail = new Jetbox({ db }).job('mail', { attempts: 1, maxAttempts: 1 } as object, () => {})
+  for (const delay of [1, 2]) await rolledBack(db, tx => mail.enqueue(tx, null, { delay, key: 'k' } as object))
+  const named = mock.calls.map(call => /unknown option (\w+)/.exec(String(call.arguments[0]))?.[1])
+  assert.deepEqual(named, ['attempts', 'delay'])
+})
+
 test('an enqueue that nobody awaits is still part of its transaction', async () => {
   const [jobs, id] = [new Jetbox({ db }), randomUUID()]
   jobs.use({ enqueue: (_, next) => next() })

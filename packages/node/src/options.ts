@@ -1,0 +1,42 @@
+// JavaScript callers have no type checker, and may pass the options of another job queue.
+import type { Definition, EnqueueOptions } from './job.js'
+
+export const jobOptions: (keyof Definition<never>['options'])[] = [
+  'queue',
+  'cron',
+  'timeZone',
+  'timeout',
+  'giveUpAfter',
+  'maxAttempts',
+  'retryDelay',
+  'maxRetryDelay',
+  'next',
+  'onDeclined',
+  'onDead',
+  'schema',
+  'ordered',
+  'skipDead',
+  'fair',
+  'limit',
+]
+export const enqueueOptions: (keyof EnqueueOptions)[] = [
+  'id',
+  'key',
+  'runAt',
+  'uniqueKey',
+  'wait',
+  'longestWait',
+  'headers',
+]
+
+const reported = new Set<string>()
+
+/** Warns once about each unknown option. An error would break programs that pass extra properties on purpose. */
+export function checkOptions(job: string, options: object, known: string[]): void {
+  for (const name in options) {
+    if (known.includes(name)) continue
+    const warning = `job ${job}: the unknown option ${name} is ignored: use one of ${known.join(', ')}`
+    if (!reported.has(warning)) process.emitWarning(warning, 'JetboxWarning')
+    reported.add(warning)
+  }
+}
