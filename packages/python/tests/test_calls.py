@@ -140,6 +140,13 @@ class TypeTests(DatabaseTest):
         self.result(self.task.enqueue(self.tx, id, line, who=who, n="not checked", due=now))
         self.assertEqual(self.received, [id, (line,), who, "not checked", {"due": now}])
 
+    def test_an_unset_field_differs_from_one_that_was_set_to_none(self) -> None:
+        for who in Customer(bornOn=date.today()), Customer(bornOn=date.today(), password=None):
+            self.result(self.task.enqueue(self.tx, uuid4(), who=who))
+            arrived = self.received[2]
+            assert isinstance(arrived, Customer)
+            self.assertEqual(arrived.model_fields_set, who.model_fields_set)
+
     def test_a_result_reaches_the_next_step_with_its_type(self) -> None:
         id = uuid4()
         self.result(define(self.jobs, lambda job: id, "first", next=self.task).enqueue(self.tx))

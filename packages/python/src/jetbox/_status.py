@@ -62,7 +62,7 @@ def checked(job_id: JobID) -> str:
     try:
         return str(UUID(str(job_id)))
     except ValueError:
-        raise ValueError("a job's ID must be a UUID: pass the value that enqueue has returned") from None
+        raise ValueError("a job's ID must be a UUID: pass the ID from enqueue, or in Django result.id") from None
 
 
 async def read_status(sql: SQL, job_id: JobID) -> JobStatus:

@@ -50,6 +50,24 @@ def to_plain(value: object) -> Any:
     return to_jsonable_python(value, by_alias=False, round_trip=True)
 
 
+def _omit_unset(value: Any, plain: Any) -> None:
+    """Remove the fields that are None only by default, so that a handler can tell them from fields set to None."""
+    from pydantic import BaseModel
+
+    if isinstance(value, BaseModel) and isinstance(plain, dict):
+        for name, field in type(value).model_fields.items():
+            if field.default is None and plain.get(name) is None and name not in value.model_fields_set:
+                plain.pop(name, None)
+            else:
+                _omit_unset(getattr(value, name, None), plain.get(name))
+    elif isinstance(value, dict) and isinstance(plain, dict):
+        for key, item in value.items():
+            _omit_unset(item, plain.get(str(key)))
+    elif isinstance(value, list | tuple) and isinstance(plain, list):
+        for item, encoded in zip(value, plain, strict=False):
+            _omit_unset(item, encoded)
+
+
 class Converter:
     """Converts the values of one parameter to JSON and back."""
 
@@ -62,6 +80,7 @@ class Converter:
     def dump(self, value: Any) -> Any:
         text = self._adapter.dump_json(value, by_alias=False, round_trip=True, warnings=False)
         plain = json.loads(text)
+        _omit_unset(value, plain)
         arrives = self.load(plain)  # fails now if it would fail in the worker
         if b'"**********"' in text and arrives != value:
             raise TypeError(f"{self._what} contains a secret, which Pydantic masks: pass a reference to it instead")
