@@ -48,7 +48,8 @@ func Open(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 }
 
 // ErrNoSession means that the first query on a new connection timed out.
-var ErrNoSession = errors.New("the server accepted the connection but did not answer a query: if it is a connection pooler, its pool is probably full")
+var ErrNoSession = errors.New("the server accepted the connection but did not answer a query: if it is a connection pooler, " +
+	"its pool is probably full, so enlarge it or lower worker.concurrency")
 
 // AwaitSession makes a new connection fail with ErrNoSession unless it answers a query within ConnectTimeout. A pooler accepts
 // clients even if it has no session for them, and then keeps them waiting for minutes.

@@ -240,7 +240,8 @@ func (f Facts) broker() []Holdup {
 		return nil // the relay's problem is reported instead, because an embedded server needs a working relay
 	case f.Embedded:
 		h.What = "The embedded NATS server of the leader, " + f.Outbox.Leader + ", is unreachable."
-		h.Next = "Make sure that another jetbox up is running to take over, and check the leader's log"
+		h.Next = "Make sure that another jetbox up is running to take over, and check the leader's log. " +
+			"If jobs are running, only this command is cut off: give it a DATABASE_URL without a pooler in transaction mode"
 	case strings.Contains(strings.ToLower(f.NATS), "authorization"):
 		h.What, h.Next = "NATS rejected the credentials.", "Set valid NATS credentials with NATS_USER, NATS_CREDS or NATS_NKEY"
 	}
