@@ -136,7 +136,7 @@ func buildRelease(t *testing.T, release string) string {
 	dir := t.TempDir()
 	run(t, ".", "git", "clone", "--quiet", "--shared", "--no-checkout", module(t), dir)
 	run(t, dir, "git", "checkout", "--quiet", release)
-	run(t, dir, "go", "build", "-o", "bin/", "./cmd/jetbox")
+	run(t, dir, "go", "build", "-ldflags=-s -w", "-o", "bin/", "./cmd/jetbox")
 	return filepath.Join(dir, "bin", "jetbox")
 }
 
