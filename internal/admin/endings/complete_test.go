@@ -26,6 +26,7 @@ var places = map[string]string{
 	// The following entries finish messages.
 	"bury":                              "failed",
 	"cancel_many":                       "cancelled in bulk",
+	"cancel_unscheduled":                "cancelled",
 	"claim":                             "claimed",
 	"end_wait":                          "answered",
 	"expire":                            "expired",
@@ -74,6 +75,7 @@ var places = map[string]string{
 	"ended":                                  "",
 	"ended_for_all":                          "",
 	"ends":                                   "",
+	"enqueued_jobs":                          "",
 	"how_ended":                              "",
 	"inbox_facts":                            "",
 	"inbox_state":                            "",
