@@ -53,7 +53,9 @@ func TestPlans_ReadNoMoreAfterTheEmptyTablesWereVacuumed(t *testing.T) {
 			if rule != "" {
 				rule = fmt.Sprintf("{subject: %s, %s}", subject, rule)
 			}
+			// Without the long grace, the first burst that takes five seconds would also pay for confirming all earlier bursts.
 			l.write(fmt.Sprintf(`
+relay: {confirm_grace: 1h}
 streams: [{name: %[1]s, subjects: ["%[2]s"]}]
 subjects: [%[3]s]
 worker: {stream: %[1]s, retry_delay: 10ms, handlers: [{subject: %[2]s, sql: app.handle}]}`, l.stream, subject, rule))
