@@ -21,7 +21,7 @@ GOTEST := go tool gotestsum --format pkgname-and-test-fails
 TESTFLAGS := -count=1 -vet=off -ldflags='-s -w'
 
 # The tests of whole systems run one package at a time, because they would starve the other tests of CPU time.
-SYSTEMS = ./internal/admin/endings ./integration ./integration/differential
+SYSTEMS = ./internal/admin/endings ./integration
 # The tests spend most of their time waiting, so several packages and tests run concurrently, starting with the slowest packages.
 ALL = $(shell go list ./cmd/jetbox ./outbox ./inbox ./... | grep -v -e /integration -e /endings)
 # Packages with long property tests are not run with the race detector, because it would slow them down tenfold.
@@ -36,7 +36,8 @@ test: ## run the quick tests against real servers (about four minutes on two cor
 test-slow: ## run all tests, with the race detector for the relay and the worker (about an hour on two cores)
 	@$(GOTEST) --packages="$(filter-out $(CORE),$(ALL))" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3
 	@$(GOTEST) --packages="$(CORE)" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3 -race
-	$(GOTEST) --packages="$(SYSTEMS)" -- $(TESTFLAGS) -timeout 45m -p 1 -parallel 4
+	$(GOTEST) --packages="$(SYSTEMS)" -- $(TESTFLAGS) -timeout 55m -p 1 -parallel 4
+	$(GOTEST) --packages=./integration/differential -- $(TESTFLAGS) -timeout 35m -parallel 2 # each test runs several scenarios at once
 	cd deploy/check && go test -count=1 .
 	cd examples && go test -count=1 ./...
 
