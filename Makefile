@@ -34,8 +34,8 @@ test: ## run the quick tests against real servers (about four minutes on two cor
 
 .PHONY: test-slow
 test-slow: ## run all tests, with the race detector for the relay and the worker (about an hour on two cores)
-	@$(GOTEST) --packages="$(filter-out $(CORE),$(ALL))" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3
-	@$(GOTEST) --packages="$(CORE)" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3 -race
+	@$(GOTEST) --packages="$(filter-out $(CORE),$(ALL))" -- $(TESTFLAGS) -timeout 35m -p 4
+	@$(GOTEST) --packages="$(CORE)" -- $(TESTFLAGS) -timeout 35m -p 3 -race
 	$(GOTEST) --packages="$(SYSTEMS)" -- $(TESTFLAGS) -timeout 55m -p 1 -parallel 4
 	$(GOTEST) --packages=./integration/differential -- $(TESTFLAGS) -timeout 35m -parallel 2 # each test runs several scenarios at once
 	cd deploy/check && go test -count=1 .
