@@ -136,6 +136,7 @@ func (s *shop) finish(what string, left func() int) {
 	for last := left(); last > 0; {
 		before := last
 		testenv.Eventually(s.t, fmt.Sprintf("fewer than %d %s", before, what), func() bool {
+			s.skipCrashDelays()
 			last = left()
 			return last < before
 		})

@@ -112,16 +112,13 @@ func (d *deployment) sendOrders(n int) {
 // awaitEffects waits for at least n effects, for as long as there is any progress.
 func (d *deployment) awaitEffects(n int) {
 	d.t.Helper()
-	(&shop{lab: d.lab}).finish("effects", func() int {
-		d.skipCrashDelays()
-		return n - d.count(`SELECT count(*) FROM effect`)
-	})
+	(&shop{lab: d.lab}).finish("effects", func() int { return n - d.count(`SELECT count(*) FROM effect`) })
 }
 
 // skipCrashDelays retries the jobs that would wait for a minute or more because they were running during a crash.
-func (d *deployment) skipCrashDelays() {
-	d.t.Helper()
-	d.exec(`SELECT jetbox.send_again(message_id) FROM jetbox.failed_attempt WHERE kind = 'crashed' AND retry_at > now()`)
+func (l *lab) skipCrashDelays() {
+	l.t.Helper()
+	l.exec(`SELECT jetbox.send_again(message_id) FROM jetbox.failed_attempt WHERE kind = 'crashed' AND retry_at > now()`)
 }
 
 // wantOrders checks that n orders have been paid and shipped, once each and in order.

@@ -45,6 +45,7 @@ func TestShop_EndsEachOrderOnceWhileWorkersDie(t *testing.T) {
 	l.exec(`INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.bill', '{}')`)
 	for kills := range 6 {
 		testenv.Eventually(t, "more orders that have ended", func() bool {
+			l.skipCrashDelays()
 			return l.count(`SELECT count(*) FROM shop.orders WHERE state <> 'placed'`) >= 10*kills
 		})
 		if err := workers[kills%2].Kill(); err != nil {
@@ -54,6 +55,10 @@ func TestShop_EndsEachOrderOnceWhileWorkersDie(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	(&shop{lab: l}).finish("orders, invoices and reports", func() int {
+		return l.count(`SELECT (SELECT count(*) FROM shop.orders WHERE state NOT IN ('shipped', 'refunded', 'declined'))
+			+ (SELECT 1000 - count(*) FROM shop.invoice) + (SELECT 1 - count(*) FROM shop.report)`)
+	})
 	l.eventually(20, `SELECT count(*) FROM shop.orders WHERE product = 'tea' AND state = 'shipped'`)
 	l.eventually(20, `SELECT count(*) FROM shop.orders WHERE product = 'teapot' AND state = 'refunded'`)
 	l.eventually(20, `SELECT count(*) FROM shop.orders WHERE product = 'gold' AND state = 'declined'`)

@@ -75,6 +75,8 @@ func TestShip_ChangesTwoTablesOnceWhileItsWorkerIsKilled(t *testing.T) {
 		t.Errorf("all %d were shipped before the last kill: the test says nothing", n)
 	}
 	testenv.Eventually(t, "everything to be shipped", func() bool {
+		// A job that was running during several of the kills would wait for a minute or more.
+		testenv.Exec(t, db, `SELECT jetbox.send_again(message_id) FROM jetbox.failed_attempt WHERE kind = 'crashed' AND retry_at > now()`)
 		return testenv.Value[int](t, db, `SELECT count(*) FROM jetbox.inbox`) == sales
 	})
 	if err := worker.Kill(); err != nil {
