@@ -74,11 +74,16 @@ func TestShip_ChangesTwoTablesOnceWhileItsWorkerIsKilled(t *testing.T) {
 	if n := shipped(); n >= sales {
 		t.Errorf("all %d were shipped before the last kill: the test says nothing", n)
 	}
-	testenv.Eventually(t, "everything to be shipped", func() bool {
-		// A job that was running during several of the kills would wait for a minute or more.
-		testenv.Exec(t, db, `SELECT jetbox.send_again(message_id) FROM jetbox.failed_attempt WHERE kind = 'crashed' AND retry_at > now()`)
-		return testenv.Value[int](t, db, `SELECT count(*) FROM jetbox.inbox`) == sales
-	})
+	for want := sales / 10; want <= sales; want += sales / 10 { // in steps, so that a slow machine has enough time
+		testenv.Eventually(t, fmt.Sprint(want, " sales to be shipped"), func() bool {
+			// A job that was running during several of the kills would wait for a minute or more.
+			testenv.Exec(t, db, `SELECT jetbox.send_again(message_id) FROM jetbox.failed_attempt WHERE kind = 'crashed' AND retry_at > now()`)
+			return testenv.Value[int](t, db, `SELECT count(*) FROM jetbox.inbox`) >= want
+		})
+	}
+	if n := testenv.Value[int](t, db, `SELECT count(*) FROM jetbox.inbox`); n != sales {
+		t.Errorf("the inbox has %d jobs, want %d", n, sales)
+	}
 	if err := worker.Kill(); err != nil {
 		t.Fatal(err)
 	}
