@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -94,14 +95,14 @@ func TestWorker_DoesNotBlameMessagesForAnOutage(t *testing.T) {
 	n, db := newNetwork(t, e.db)
 	cfg := e.config()
 	cfg.MaxAttempts, cfg.AckWait = 2, 300*time.Millisecond
-	for range 10 {
+	for range 11 {
 		e.publish("n", "good")
 	}
-	e.publish("n", "cut")
+	// The outage begins in the first call, before any message is acknowledged. A worker that still held a second copy of an acknowledged
+	// message would reconnect, and then receive nothing until Postgres is back.
+	cut := sync.OnceFunc(n.cut)
 	e.startOn(db, e.dial, cfg, inbox.HandleTx(e.subject("n"), func(ctx context.Context, tx pgx.Tx, m inbox.Message[[]byte]) (none, error) {
-		if string(m.Payload) == "cut" && n.cuts.Add(1) == 1 {
-			n.cut() // while it runs
-		}
+		cut()
 		_, err := tx.Exec(ctx, effectSQL, m.ID, string(m.Payload))
 		return none{}, err
 	}))
