@@ -9,7 +9,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/call"
 )
 
-var errDeclineOne = errors.New("a message in the batch was declined, so the handler is called again for each message separately")
+var errDeclineOne = errors.New("a job in the batch was declined, so the handler is called again for each job separately")
 
 // Declined reports that the job has finished with a negative result, such as a declined credit card. The handler
 // returns its values:

@@ -50,7 +50,7 @@ func HandleBatch[T, R any](subject string, fn func(ctx context.Context, tx pgx.T
 			return nil, err
 		}
 		if len(results) != len(msgs) {
-			return nil, Permanent(fmt.Errorf("handler returned %d results for %d messages", len(results), len(msgs)))
+			return nil, Permanent(fmt.Errorf("handler returned %d results for %d jobs", len(results), len(msgs)))
 		}
 		texts := make([]*string, len(results))
 		for i, r := range results {
@@ -177,7 +177,7 @@ func checkSteps(handlers []Handler) error {
 			from, to = append(from, h.spec.Subject), append(to, next)
 		}
 		if i := streams.Circle(from, to); i >= 0 {
-			errs = append(errs, fmt.Errorf("handler for %s: %s %s forms a cycle, so its messages would be processed forever", from[i], step, to[i]))
+			errs = append(errs, fmt.Errorf("handler for %s: %s %s forms a cycle, so its jobs would be processed forever", from[i], step, to[i]))
 		}
 	}
 	return errors.Join(errs...)

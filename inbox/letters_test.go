@@ -269,7 +269,7 @@ func TestWorker_LogsDeadLettersByDefault(t *testing.T) { // not parallel: the de
 	}))
 	e.eventuallySettled()
 	stop()
-	contains(t, "log", log.String(), "message became a dead letter", errTest.Error())
+	contains(t, "log", log.String(), "job became a dead letter", errTest.Error())
 }
 
 func TestWorker_MakesNoDeadLetterOfAMessageThatWasCancelledDuringItsLastAttempt(t *testing.T) {

@@ -119,7 +119,7 @@ func TestWorker_TakesPostponedMessagesThatRowLevelSecurityHides(t *testing.T) {
 		VALUES (jetbox.uuidv7(), 'w', now(), $1, 1, now(), $2, '1')`, e.stream, e.subject("n"))
 	cfg, log := e.journaled()
 	e.startOn(e.worker, e.dial, cfg, e.effect("n"))
-	testenv.Eventually(t, "the log to name it", func() bool { return log.has("messages are waiting", "row level security is on") })
+	testenv.Eventually(t, "the log to name it", func() bool { return log.has("jobs are waiting", "row level security is on") })
 	e.exec(`ALTER TABLE jetbox.postponed DISABLE ROW LEVEL SECURITY`)
 	testenv.Eventually(t, "the effect", func() bool { return query[int](e.env, `SELECT count(*) FROM effect`) == 1 })
 }

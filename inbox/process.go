@@ -35,7 +35,7 @@ func (c WorkerConfig) Process(ctx context.Context, db interface {
 			return processor.RunIn(ctx, tx, store.Store{Consumer: c.Consumer}, d, waited)
 		})
 		if err != nil {
-			return Outcome{}, fmt.Errorf("inbox: process a message on subject %s: %w", m.Subject, err)
+			return Outcome{}, fmt.Errorf("inbox: process a job on subject %s: %w", m.Subject, err)
 		}
 		c.report(ctx, d)
 		o := outcomeOf(d)
@@ -43,7 +43,7 @@ func (c WorkerConfig) Process(ctx context.Context, db interface {
 			return o, nil
 		}
 		if runs == maxRuns {
-			return o, fmt.Errorf("inbox: a message on subject %s has not finished after %d runs: %w", m.Subject, runs, o.Err)
+			return o, fmt.Errorf("inbox: a job on subject %s has not finished after %d runs: %w", m.Subject, runs, o.Err)
 		}
 		if d.Outcome.Kind != delivery.Snoozed || d.HasFailedBefore() {
 			waited += d.Outcome.Delay

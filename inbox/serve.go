@@ -161,7 +161,7 @@ func (w *queueWorker) postponedSource(c *broker.Connection) broker.Source {
 		}
 		ds, err := store.Store{Consumer: w.cfg.Consumer}.TakePostponed(ctx, w.postgres.Pool, w.declaration.Handled, most)
 		if err != nil && ctx.Err() == nil {
-			w.log.LogAttrs(ctx, slog.LevelWarn, "could not fetch postponed messages, will retry", slog.Any("error", err))
+			w.log.LogAttrs(ctx, slog.LevelWarn, "could not fetch postponed jobs, will retry", slog.Any("error", err))
 			return nil, min(w.cfg.AckWait, 30*time.Second)
 		}
 		return ds, pause

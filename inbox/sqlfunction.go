@@ -152,9 +152,9 @@ const (
 // permanentCode is the SQLSTATE that a function raises for a failure that retrying cannot fix.
 const permanentCode = "JB003"
 
-var errNoJSON = errors.New("the message has a binary payload in payload_bytes, but the function reads only the payload field, which is NULL: send JSON in payload, or read m.payload_bytes in the function")
+var errNoJSON = errors.New("the job has a binary payload in payload_bytes, but the function reads only the payload field, which is NULL: send JSON in payload, or read m.payload_bytes in the function")
 
-var errSkipped = errors.New("the batch skipped a message, because the database's clock was set back")
+var errSkipped = errors.New("the batch skipped a job, because the database's clock was set back")
 
 // run calls the function for ds in one statement, and returns the results of the calls that have started. It also
 // switches to the handler's role and back. After an error, there is no need to restore the worker's role, because rolling

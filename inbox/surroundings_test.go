@@ -129,7 +129,7 @@ func TestWorker_WaitsWhileRowLevelSecurityHidesTheInbox(t *testing.T) {
 	e.exec(`ALTER TABLE jetbox.inbox ENABLE ROW LEVEL SECURITY`)
 	e.publish("n", "")
 	testenv.Eventually(t, "the log to name it", func() bool {
-		return log.has("messages are waiting", "row level security is on", "DISABLE ROW LEVEL SECURITY")
+		return log.has("jobs are waiting", "row level security is on", "DISABLE ROW LEVEL SECURITY")
 	})
 	e.exec(`ALTER TABLE jetbox.inbox DISABLE ROW LEVEL SECURITY`)
 	e.eventuallySettled()

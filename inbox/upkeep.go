@@ -118,7 +118,7 @@ func (w *queueWorker) wakeMessages(ctx context.Context) {
 		}
 		err := errors.Join(errs...)
 		if err != nil && !failed && ctx.Err() == nil {
-			w.log.LogAttrs(ctx, slog.LevelWarn, "could not resume the deferred messages of a recovered handler, will retry", slog.Any("error", err))
+			w.log.LogAttrs(ctx, slog.LevelWarn, "could not resume the deferred jobs of a recovered handler, will retry", slog.Any("error", err))
 		}
 		failed = err != nil
 	}

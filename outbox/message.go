@@ -88,7 +88,7 @@ func Enqueued(ctx context.Context, tx pgx.Tx) ([]Message, error) {
 	rows, _ := tx.Query(ctx, enqueuedSQL) // its error comes from the rows again
 	msgs, err := pgx.CollectRows(rows, scanMessage)
 	if err != nil {
-		return nil, fmt.Errorf("outbox: list enqueued messages: %w", err)
+		return nil, fmt.Errorf("outbox: list enqueued jobs: %w", err)
 	}
 	return msgs, nil
 }

@@ -175,7 +175,7 @@ func (p *pipeline) record(ctx context.Context, in <-chan *records.Batch) error {
 				wait.Signal(p.waiting)
 			}
 			if len(b.Returned) > 0 {
-				p.log.LogAttrs(ctx, slog.LevelWarn, "messages are waiting because no stream accepts their subject. "+
+				p.log.LogAttrs(ctx, slog.LevelWarn, "jobs are waiting because no stream accepts their subject. "+
 					"This is normal during a deployment. Otherwise add their subject to a stream in jetbox.yaml",
 					slog.Int("messages", len(b.Returned)), slog.String("first_subject", b.Returned[0].Subject))
 			}
@@ -204,6 +204,6 @@ func (p *pipeline) reportDead(ctx context.Context, dead []deadletter.Letter) {
 		return
 	}
 	p.m.Dead.Add(float64(len(dead)))
-	p.log.LogAttrs(ctx, slog.LevelError, "messages could not be published and became dead letters: run jetbox dead list to see them",
+	p.log.LogAttrs(ctx, slog.LevelError, "jobs could not be published and became dead letters: run jetbox dead list to see them",
 		slog.Int("messages", len(dead)), slog.String("first_message_id", dead[0].MessageID.String()), slog.String("first_reason", dead[0].Reason))
 }

@@ -55,12 +55,12 @@ func (u *upkeep) duties() []*duty {
 		{name: "undo the changes of stopped programs", every: lookEvery, atRest: time.Minute, do: u.settings.reclaim, last: began},
 		{name: "check the streams", every: time.Minute, do: u.eachStream(u.checkStream), last: began},
 		{name: "enable batch publishing", every: time.Minute, do: u.eachStream(u.allowBatches), last: began.Add(lookEvery - time.Minute)},
-		{name: "check for lost messages", every: lookEvery, atRest: time.Minute, do: u.lookForLosses, last: began},
-		{name: "record expired messages", every: lookEvery, atRest: time.Minute, do: u.eachStream(u.endDropped), last: began},
+		{name: "check for lost jobs", every: lookEvery, atRest: time.Minute, do: u.lookForLosses, last: began},
+		{name: "record expired jobs", every: lookEvery, atRest: time.Minute, do: u.eachStream(u.endDropped), last: began},
 		{name: "look for subjects without a handler", every: lookEvery, atRest: time.Minute, do: u.eachStream(u.noteUnhandled), last: began},
 		{name: "release the limits of paused queues", every: lookEvery, atRest: time.Minute, do: (&turns.PausedQueues{Conn: u.conn}).Release, last: began},
 		{name: "record the backlog", every: lookEvery, do: (&backlogSampler{upkeep: u}).sample, last: began},
-		{name: "retry the messages without a stream", every: time.Hour, do: u.retryStreamless},
+		{name: "retry the jobs without a stream", every: time.Hour, do: u.retryStreamless},
 		{name: "check whether streams have gained subjects", every: lookEvery, do: u.eachStream(u.retryRefused), last: began},
 		{name: "look for subscribers", every: lookEvery, do: u.eachStream(u.noteEvents), last: began},
 		{name: "delete undeclared streams", every: time.Minute, do: u.removePast, last: began},
@@ -77,10 +77,10 @@ func (u *upkeep) Run(ctx context.Context, due <-chan struct{}) error {
 	}
 	whenDue := []*duty{
 		{name: "remove the schedules of stopped processes", do: u.settings.dropObsoleteSchedules}, // their handlers may be gone
-		{name: "enqueue scheduled messages", do: u.enqueueDue},
+		{name: "enqueue scheduled jobs", do: u.enqueueDue},
 		{name: "check batches", do: u.countBatches},
 		{name: "expire overdue answers", do: u.exec(endWaitsSQL)},
-		{name: "release waiting messages", do: u.giveTurns},
+		{name: "release waiting jobs", do: u.giveTurns},
 	}
 	whenUncovered := []*duty{{name: "extend the outbox's index", do: u.cover}}
 	whenUntidy := []*duty{{name: "clean up the outbox", do: u.tidy}}
@@ -219,7 +219,7 @@ func (u *upkeep) removePast(ctx context.Context) error { return u.owner.RemovePa
 
 func (u *upkeep) retryStreamless(ctx context.Context) error {
 	defer wait.Signal(u.waiting)
-	return database.Exec(ctx, u.conn, "make the messages due", `SELECT jetbox.retry_streamless()`)
+	return database.Exec(ctx, u.conn, "make the jobs due", `SELECT jetbox.retry_streamless()`)
 }
 
 // retryRefused makes the messages that a stream did not accept due immediately, once the stream's subjects have changed.

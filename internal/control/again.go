@@ -18,7 +18,7 @@ func EnqueueAgain(ctx context.Context, tx pgx.Tx, msgs ...enqueue.Message) error
 	var c enqueue.Columns
 	for i, m := range msgs {
 		if err := c.Add(m); err != nil {
-			return fmt.Errorf("outbox: enqueue message %d again: %w", i, err)
+			return fmt.Errorf("outbox: enqueue job %d again: %w", i, err)
 		}
 	}
 	return database.Exec(ctx, tx, "outbox: enqueue again", enqueueAgainSQL, c.Args()...)

@@ -79,7 +79,7 @@ func PlanReplay(ctx context.Context, db database.DB, from ReplayFrom) (r Replay,
 		args["stream"] = stream
 		var target, n int64
 		if err := db.QueryRow(ctx, replaySQL, args).Scan(&target, &n); err != nil {
-			return r, fmt.Errorf("outbox: replay: find the starting batch and count the messages: %w", err)
+			return r, fmt.Errorf("outbox: replay: find the starting batch and count the jobs: %w", err)
 		}
 		r.After[stream], r.Messages = target, r.Messages+n
 		if len(r.After) == 1 {

@@ -139,7 +139,7 @@ func (m *Member) reportUnreachable(ctx context.Context, at address, cause error)
 		}
 		problem := fmt.Errorf("this process cannot reach the NATS server of the leader %s (%w): %s", at.Owner, cause, advertiseAdvice)
 		if m.setUnreachable(at, problem) {
-			m.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "this process's worker cannot receive messages", slog.Any("error", problem))
+			m.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "this process's worker cannot receive jobs", slog.Any("error", problem))
 		}
 		return nil
 	})

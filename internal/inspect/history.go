@@ -63,7 +63,7 @@ ORDER BY o.id`
 // ReadOutboxRows returns the rows of a message that are still in the outbox, oldest first, each with its batch from the ledger.
 func ReadOutboxRows(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []OutboxRow, err error) {
 	err = database.ReadSnapshot(ctx, db, func(tx pgx.Tx) error {
-		list, err = database.Collect[OutboxRow](ctx, tx, "outbox: read the message's history", historySQL, id)
+		list, err = database.Collect[OutboxRow](ctx, tx, "outbox: read the job's history", historySQL, id)
 		return err
 	})
 	return list, err

@@ -92,7 +92,7 @@ ORDER BY at`
 
 // ReadInboxEvents returns a message's inbox entries and failed attempts, oldest first.
 func ReadInboxEvents(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]InboxEvent, error) {
-	return database.Collect[InboxEvent](ctx, db, "inbox: read the message's history", eventsSQL, id)
+	return database.Collect[InboxEvent](ctx, db, "inbox: read the job's history", eventsSQL, id)
 }
 
 // endSQL builds a query that finds recently processed messages by reading the last $1 pages of up to $2 partitions: inbox_foreign
@@ -142,7 +142,7 @@ FROM (SELECT * FROM (%s) AS t WHERE processed_at > $1 ORDER BY processed_at DESC
 // ReadRecent returns up to limit messages that were processed after the given time, newest first. It reads only the last pages
 // of the inbox, so it may miss the earlier messages of a burst.
 func ReadRecent(ctx context.Context, db *pgx.Conn, after time.Time, limit int) ([]Processed, error) {
-	return collect[Processed](ctx, db, "inbox: read recent messages", recentSQL, after, limit)
+	return collect[Processed](ctx, db, "inbox: read recent jobs", recentSQL, after, limit)
 }
 
 const oldestSQL = `SELECT min(w) FROM jetbox.inbox_weeks() AS w`

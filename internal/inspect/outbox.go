@@ -113,5 +113,5 @@ WHERE $1 IN ('', subject) ORDER BY run_at, id LIMIT $2`
 
 // ListScheduled returns up to limit scheduled messages, earliest first. An empty subject matches all subjects.
 func ListScheduled(ctx context.Context, db *pgx.Conn, subject string, limit int) ([]Scheduled, error) {
-	return database.Collect[Scheduled](ctx, db, "outbox: list scheduled messages", listScheduledSQL, subject, limit)
+	return database.Collect[Scheduled](ctx, db, "outbox: list scheduled jobs", listScheduledSQL, subject, limit)
 }

@@ -77,7 +77,7 @@ func ReadSent(ctx context.Context, db *pgx.Conn, after Place) (list []Sent, last
 			if err := tx.QueryRow(ctx, newSQL, after[stream], sentAtMost, stream).Scan(&newest, &from, &left); err != nil {
 				return err
 			}
-			sent, err := database.Collect[Sent](ctx, tx, "outbox: read published messages", sentSQL, from, newest, stream)
+			sent, err := database.Collect[Sent](ctx, tx, "outbox: read published jobs", sentSQL, from, newest, stream)
 			if err != nil {
 				return err
 			}
@@ -86,7 +86,7 @@ func ReadSent(ctx context.Context, db *pgx.Conn, after Place) (list []Sent, last
 		return nil
 	})
 	if err != nil {
-		return nil, after, 0, fmt.Errorf("outbox: read published messages: %w", err)
+		return nil, after, 0, fmt.Errorf("outbox: read published jobs: %w", err)
 	}
 	slices.SortStableFunc(list, func(a, b Sent) int { return a.PublishedAt.Compare(b.PublishedAt) })
 	return list, last, skipped, nil

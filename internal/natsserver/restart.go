@@ -79,7 +79,7 @@ func (d *Disposable) retry() {
 }
 
 func (d *Disposable) logDiscard(level slog.Level, reason error) {
-	d.log.LogAttrs(context.Background(), level, "discarding the store of the embedded NATS server. Unfinished messages are published again from Postgres",
+	d.log.LogAttrs(context.Background(), level, "discarding the store of the embedded NATS server. Unfinished jobs are published again from Postgres",
 		slog.String("dir", d.dir), slog.Any("reason", reason))
 }
 

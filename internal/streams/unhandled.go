@@ -12,5 +12,5 @@ func LogUnhandled(log *slog.Logger, subject, suggestion string, timeout time.Dur
 	if suggestion != "" {
 		attrs = append(attrs, slog.String("did_you_mean", suggestion))
 	}
-	log.LogAttrs(context.Background(), slog.LevelWarn, "no handler for this subject, so its messages are waiting: deploy a handler for it, or cancel them", attrs...)
+	log.LogAttrs(context.Background(), slog.LevelWarn, "no handler for this subject, so its jobs are waiting: deploy a handler for it, or cancel them", attrs...)
 }

@@ -157,7 +157,7 @@ type LatencyResult struct {
 }
 
 func (r LatencyResult) String() string {
-	return fmt.Sprintf("e2e at %s/s, open loop: p50 %.2f ms, p90 %.2f, p99 %.2f, p99.9 %.2f, max %.2f, first message per connection %.2f; "+
+	return fmt.Sprintf("e2e at %s/s, open loop: p50 %.2f ms, p90 %.2f, p99 %.2f, p99.9 %.2f, max %.2f, first job per connection %.2f; "+
 		"commit %.2f + publish %.2f + effect %.2f ms at p50; %.2f × the minimum of %.2f ms (two commits and a publish); %d duplicated",
 		count(r.Rate), r.P50, r.P90, r.P99, r.P999, r.Max, r.Cold, r.CommitP50, r.PublishP50, r.EffectP50, r.Ratio, r.Floor, r.Doubled)
 }

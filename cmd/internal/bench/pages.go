@@ -34,7 +34,7 @@ type PageTime struct {
 }
 
 func (r PagesResult) String() string {
-	text := fmt.Sprintf("pages: %s rows each in the outbox and the inbox, %d messages/s; %d viewers use %.1f %% of a core",
+	text := fmt.Sprintf("pages: %s rows each in the outbox and the inbox, %d jobs/s; %d viewers use %.1f %% of a core",
 		count(float64(r.History)), r.Rate, r.Watchers, 100*r.CPU)
 	for _, p := range r.Pages {
 		text += fmt.Sprintf("\n  %-40s median %.0f ms, worst %.0f ms", p.Path, p.P50, p.Worst)
@@ -141,7 +141,7 @@ const someMessageSQL = `SELECT message_id::text FROM jetbox.outbox ORDER BY xid 
 func (l *lab) timePages(ctx context.Context, url string) (list []PageTime, err error) {
 	var id string
 	if err := l.db.QueryRow(ctx, someMessageSQL).Scan(&id); err != nil {
-		return nil, fmt.Errorf("find a message: %w", err)
+		return nil, fmt.Errorf("find a job: %w", err)
 	}
 	for _, path := range []string{
 		"/", "/messages", "/messages?state=waiting", "/messages?state=retrying", "/messages?state=done", "/messages?state=dead",

@@ -40,7 +40,7 @@ type RelayResult struct {
 }
 
 func (r RelayResult) String() string {
-	return fmt.Sprintf("relay: %s messages/s, %.2f × a bare publisher's %s (rounds %s); %.2f B of WAL and %.1f µs of relay CPU per "+
+	return fmt.Sprintf("relay: %s jobs/s, %.2f × a bare publisher's %s (rounds %s); %.2f B of WAL and %.1f µs of relay CPU per "+
 		"message; %d dead tuples; route %s; %s × %d B",
 		count(r.Rate), r.Ratio, count(r.LimitRate), list(r.Ratios),
 		r.WALBytes, r.CPU, r.DeadTuples, r.Route, count(float64(r.Messages)), r.Size)
@@ -75,7 +75,7 @@ func (l *lab) drains(ctx context.Context, name string) (r RelayResult, err error
 			}
 		}
 		slices.Reverse(steps[:2])
-		l.Say("%s %d/%d: %s messages/s, bare publisher %s", name, i+1, l.Rounds, count(m[&r.Rate][i]), count(m[&r.LimitRate][i]))
+		l.Say("%s %d/%d: %s jobs/s, bare publisher %s", name, i+1, l.Rounds, count(m[&r.Rate][i]), count(m[&r.LimitRate][i]))
 	}
 	r.Rates, r.Ratios = m[&r.Rate], ratios(m[&r.Rate], m[&r.LimitRate])
 	r.Ratio, r.Seconds = median(r.Ratios), round(float64(l.Messages)/r.Rate, 3)
@@ -228,7 +228,7 @@ func (r GrowResult) String() string {
 	if r.Held {
 		held = ", snapshot held"
 	}
-	return fmt.Sprintf("grow: %s rows of history%s: %s messages/s, %.2f of the rate without history (%.2f relative to the bare publisher's %s); %d dead tuples",
+	return fmt.Sprintf("grow: %s rows of history%s: %s jobs/s, %.2f of the rate without history (%.2f relative to the bare publisher's %s); %d dead tuples",
 		count(float64(r.History)), held, count(r.Rate), r.Flat, r.FlatRatio, count(r.LimitRate), r.DeadTuples)
 }
 

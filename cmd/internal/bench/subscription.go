@@ -35,7 +35,7 @@ type SubscriptionResult struct {
 }
 
 func (r SubscriptionResult) String() string {
-	return fmt.Sprintf("subscription: %s effects/s, %.2f × local messages (%s/s); at the fixed rate p50 %.1f ms and p99 %.1f ms, local %.1f and %.1f; %s effects, %d duplicated",
+	return fmt.Sprintf("subscription: %s effects/s, %.2f × local jobs (%s/s); at the fixed rate p50 %.1f ms and p99 %.1f ms, local %.1f and %.1f; %s effects, %d duplicated",
 		count(r.Rate), r.Ratio, count(r.LocalRate), r.P50, r.P99, r.LocalP50, r.LocalP99, count(float64(r.Effects)), r.Doubled)
 }
 

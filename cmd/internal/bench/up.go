@@ -60,7 +60,7 @@ func (l *lab) up(ctx context.Context, report *Report) error {
 
 // startUp starts jetbox up with a SQL handler, and waits until it has processed one message.
 func (l *lab) startUp(ctx context.Context, storage string, environ ...string) (*process.Process, error) {
-	if err := l.exec(ctx, "enqueue first message", enqueueSQL, subject(l.jobs, "work.first"), l.payload(), 1); err != nil {
+	if err := l.exec(ctx, "enqueue first job", enqueueSQL, subject(l.jobs, "work.first"), l.payload(), 1); err != nil {
 		return nil, err
 	}
 	handlers := fmt.Sprintf("worker: {handlers: [{subject: %q, sql: public.handle}]}\n", subject(l.jobs, "work.>"))

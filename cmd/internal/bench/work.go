@@ -172,7 +172,7 @@ func (l *lab) atWork(ctx context.Context, f func(context.Context) error, more ..
 // awaitFirst waits until the message that was enqueued before p started has been processed, and deletes its effect.
 func (l *lab) awaitFirst(ctx context.Context, p *process.Process) error {
 	if _, err := l.until(ctx, 1, effectsSQL, 1); err != nil {
-		return fmt.Errorf("the first message was not processed: %w\n%s", err, p.Tail())
+		return fmt.Errorf("the first job was not processed: %w\n%s", err, p.Tail())
 	}
 	return l.exec(ctx, "clear", clearSQL)
 }
@@ -187,7 +187,7 @@ func (l *lab) startRelay(ctx context.Context) (*process.Process, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := l.exec(ctx, "enqueue first message", enqueueSQL, subject(l.jobs, "work.first"), l.payload(), 1); err != nil {
+	if err := l.exec(ctx, "enqueue first job", enqueueSQL, subject(l.jobs, "work.first"), l.payload(), 1); err != nil {
 		return nil, err
 	}
 	relay, err := l.start("relay")

@@ -42,7 +42,7 @@ type WorkerResult struct {
 }
 
 func (r WorkerResult) String() string {
-	yardstick := "one transaction per message"
+	yardstick := "one transaction per job"
 	if r.Keys > 0 {
 		yardstick = "the rate without a rule"
 	} else if r.HandleRate > 0 {

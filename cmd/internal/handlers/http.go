@@ -112,7 +112,7 @@ func (h *HTTP) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 	}
 	if page.Match(bytes.TrimSpace(body)) { // some endpoints answer so, and others hide behind a login
 		h.paged.Do(func() {
-			h.log.LogAttrs(ctx, slog.LevelWarn, "the endpoint returned an HTML page, which counts as success: check the message's result to "+
+			h.log.LogAttrs(ctx, slog.LevelWarn, "the endpoint returned an HTML page, which counts as success: check the job's result to "+
 				"make sure that the response did not come from a login page or a proxy",
 				slog.String("host", h.host), slog.String("subject", msg.Subject), slog.String("message_id", msg.ID.String()))
 		})

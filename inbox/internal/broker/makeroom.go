@@ -42,7 +42,7 @@ func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, p plan, r
 		replaced = append(replaced, other.Name)
 	}
 	for _, name := range replaced {
-		b.cfg.Log.LogAttrs(ctx, slog.LevelInfo, "replacing another consumer and taking over its messages", slog.String("stream", b.cfg.Stream), slog.String("replaced", name))
+		b.cfg.Log.LogAttrs(ctx, slog.LevelInfo, "replacing another consumer and taking over its jobs", slog.String("stream", b.cfg.Stream), slog.String("replaced", name))
 		if err := js.DeleteConsumer(ctx, b.cfg.Stream, name); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
 			return fmt.Errorf("consumer: replace %s: %w", name, err)
 		}

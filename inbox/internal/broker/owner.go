@@ -71,7 +71,7 @@ func (b *Broker) checkOwner(info *jetstream.ConsumerInfo) error {
 	if other == "" {
 		return nil
 	}
-	return fmt.Errorf("%w %s of stream %s belongs to the workers of %s, so this worker would run their messages in the wrong "+
+	return fmt.Errorf("%w %s of stream %s belongs to the workers of %s, so this worker would run their jobs in the wrong "+
 		"database. Configure the stream of this worker's own database (Stream, or worker.stream in jetbox.yaml), or another "+
 		"consumer name (Consumer, or worker.consumer). If the other database no longer exists, delete its consumer: nats consumer "+
 		"rm %s %s", streams.ErrConsumer, b.cfg.Consumer, b.cfg.Stream, other, b.cfg.Stream, b.cfg.Consumer)
@@ -99,8 +99,8 @@ func (b *Broker) checkStream(ctx context.Context, js jetstream.JetStream) error 
 	if other == "" {
 		return nil
 	}
-	return fmt.Errorf("%w: stream %s belongs to the outbox of %s, so this worker would run its messages in the wrong database. "+
-		"Configure the stream of this worker's own database. If you do want the other database's messages, set worker.stream to %s "+
+	return fmt.Errorf("%w: stream %s belongs to the outbox of %s, so this worker would run its jobs in the wrong database. "+
+		"Configure the stream of this worker's own database. If you do want the other database's jobs, set worker.stream to %s "+
 		"and do not list it under streams",
 		streams.ErrConsumer, b.cfg.Stream, other, b.cfg.Stream)
 }

@@ -69,5 +69,5 @@ func CheckText(what, s string) error {
 	if deadletter.Text(s) == s {
 		return nil
 	}
-	return fmt.Errorf("the message's %s is not valid text: it must be UTF-8 without NUL bytes", what)
+	return fmt.Errorf("the job's %s is not valid text: it must be UTF-8 without NUL bytes", what)
 }

@@ -34,7 +34,7 @@ func (s *Stored) Delivery(meta *jetstream.MsgMetadata, turn string) (*Delivery, 
 	var values map[string]string
 	if s.Headers != nil {
 		if err := json.Unmarshal([]byte(*s.Headers), &values); err != nil {
-			return nil, fmt.Errorf("decode the headers of message %s: %w", s.MessageID, err)
+			return nil, fmt.Errorf("decode the headers of job %s: %w", s.MessageID, err)
 		}
 	}
 	for name, value := range values {

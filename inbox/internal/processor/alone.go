@@ -56,7 +56,7 @@ func (p *Processor) followChain(ctx context.Context, first *delivery.Delivery) e
 func (p *Processor) releaseTurn(ctx context.Context, first *delivery.Delivery) {
 	err := p.cleanUp(ctx, func(b *pgx.Batch) { p.Inbox.EndTurns(b, []*delivery.Delivery{first}) })
 	if err != nil {
-		p.Log.LogAttrs(ctx, slog.LevelDebug, "could not release the message's turn, so the next message in line will be delayed", first.Attrs(err)...)
+		p.Log.LogAttrs(ctx, slog.LevelDebug, "could not release the job's turn, so the next job in line will be delayed", first.Attrs(err)...)
 	}
 }
 
@@ -78,7 +78,7 @@ func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 			return err
 		}
 		defer p.Suspect.release()
-		p.Log.LogAttrs(ctx, slog.LevelWarn, "this message may have caused a crash, so other suspected messages will wait while it runs", d.Attrs(nil)...)
+		p.Log.LogAttrs(ctx, slog.LevelWarn, "this job may have caused a crash, so other suspected jobs will wait while it runs", d.Attrs(nil)...)
 	}
 	// After a Postgres error, record the attempt before making an external call, to check that the call's result can be written too.
 	if d.Unaccounted() && d.State == delivery.New && !d.Finished || p.Postgres.MayRejectWrites() && d.RunsOutside() {

@@ -50,7 +50,7 @@ func (c *Caller) LookAhead(ctx context.Context) {
 		if len(copies) < minAhead {
 			copies = nil
 		} else if err := transact.PipelineWith(c.Open, c.Postgres.Pool, "", load); err != nil {
-			c.Log.LogAttrs(ctx, slog.LevelDebug, "could not check the waiting messages in advance, so each will be checked when it starts", slog.Any("error", err))
+			c.Log.LogAttrs(ctx, slog.LevelDebug, "could not check the waiting jobs in advance, so each will be checked when it starts", slog.Any("error", err))
 			copies = nil
 		}
 		l.mu.Lock()

@@ -104,7 +104,7 @@ func (p *Processor) HandOver(ctx context.Context, ds []*delivery.Delivery) {
 		return
 	}
 	if err := p.cleanUp(ctx, func(b *pgx.Batch) { p.Inbox.ReturnPostponed(b, ds) }); err != nil {
-		p.Log.LogAttrs(ctx, slog.LevelWarn, "could not return postponed messages, so they will be delayed by ten minutes", slog.Any("error", err))
+		p.Log.LogAttrs(ctx, slog.LevelWarn, "could not return postponed jobs, so they will be delayed by ten minutes", slog.Any("error", err))
 	}
 }
 
@@ -177,7 +177,7 @@ func (p *Processor) postpone(ctx context.Context, batch []*delivery.Delivery, er
 		if p.Postgres.HasFailed() && !errors.Is(err, errInterrupted) && len(batch) == 1 && batch[0].Finished && batch[0].Failure == nil {
 			p.Log.LogAttrs(ctx, slog.LevelWarn, "Postgres was unavailable during the shutdown, so a finished call could not be recorded and will be repeated", batch[0].Attrs(err)...)
 		} else if ctx.Err() != nil && !errors.Is(err, errOpenAnswer) || errors.Is(err, errInterrupted) {
-			p.Log.LogAttrs(ctx, slog.LevelWarn, "a handler was interrupted by shutdown, and its messages will be redelivered: "+
+			p.Log.LogAttrs(ctx, slog.LevelWarn, "a handler was interrupted by shutdown, and its jobs will be redelivered: "+
 				"increase SHUTDOWN_TIMEOUT (in Go, DrainTimeout) to let it finish",
 				slog.String("subject", batch[0].Subject()), slog.Int("messages", len(batch)))
 		}
@@ -192,6 +192,6 @@ func (p *Processor) postpone(ctx context.Context, batch []*delivery.Delivery, er
 	if errors.Is(err, transact.ErrHalt) {
 		level = slog.LevelDebug // Insist has already logged the cause
 	}
-	p.Log.LogAttrs(ctx, level, "could not process a batch, so its messages will be redelivered", slog.Int("batch", len(batch)), slog.Any("error", err))
+	p.Log.LogAttrs(ctx, level, "could not process a batch, so its jobs will be redelivered", slog.Int("batch", len(batch)), slog.Any("error", err))
 	p.Broker.GiveBack(ctx, batch, p.Postpone+rand.N(4*p.Postpone))
 }

@@ -210,7 +210,7 @@ func (p *Processor) settle(ctx context.Context, s *settlement, took time.Duratio
 		reason := "already a dead letter"
 		if d.Outcome.Kind == delivery.Dead {
 			reason = d.Outcome.Reason.Error()
-			p.Log.LogAttrs(ctx, slog.LevelError, "message became a dead letter", d.Attrs(d.Outcome.Reason)...)
+			p.Log.LogAttrs(ctx, slog.LevelError, "job became a dead letter", d.Attrs(d.Outcome.Reason)...)
 		}
 		p.Broker.Terminate(ctx, d, d.Outcome.Kind.Label(), reason)
 	}

@@ -19,7 +19,7 @@ type SuspectLock struct {
 // NewSuspectLock returns a lock that is not held.
 func NewSuspectLock() *SuspectLock { return &SuspectLock{held: make(chan struct{}, 1)} }
 
-var errOtherSuspect = fmt.Errorf("%w: another message that may crash the worker is running", transact.ErrHalt)
+var errOtherSuspect = fmt.Errorf("%w: another job that may crash the worker is running", transact.ErrHalt)
 
 // acquire gives up once the current holder has had the lock for a second. That message may run for hours, and the caller
 // would occupy a slot in its queue for all that time.

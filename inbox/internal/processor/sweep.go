@@ -20,7 +20,7 @@ func (p *Processor) Sweep(ctx context.Context) {
 	for interval := time.Second; wait.Sleep(p.Open, interval); {
 		settled, err := p.sweep(ctx, interval)
 		if err != nil && p.Open.Err() == nil {
-			p.Log.LogAttrs(ctx, slog.LevelDebug, "could not check the prefetched messages, will retry", slog.Any("error", err))
+			p.Log.LogAttrs(ctx, slog.LevelDebug, "could not check the prefetched jobs, will retry", slog.Any("error", err))
 		}
 		if interval = min(2*interval, time.Second); settled {
 			interval = 5 * time.Millisecond // the rest of the backlog is about to arrive

@@ -41,10 +41,10 @@ func (l *List) Count(ctx context.Context) {
 			continue
 		}
 		limited, cancel := context.WithTimeout(ctx, countedFor)
-		err := database.ExecTx(limited, l.Pool, "record the number of running messages", countSQL, worker, bySubject, countedFor)
+		err := database.ExecTx(limited, l.Pool, "record the number of running jobs", countSQL, worker, bySubject, countedFor)
 		cancel()
 		if err != nil && ctx.Err() == nil {
-			l.Log.LogAttrs(ctx, slog.LevelDebug, "could not count the running messages, will retry", slog.Any("error", err))
+			l.Log.LogAttrs(ctx, slog.LevelDebug, "could not count the running jobs, will retry", slog.Any("error", err))
 		}
 	}
 }

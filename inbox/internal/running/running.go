@@ -70,7 +70,7 @@ type listed struct {
 func (l *List) Run(ctx context.Context) {
 	for wait.Sleep(ctx, lookEvery) {
 		if err := l.look(ctx); err != nil && ctx.Err() == nil {
-			l.Log.LogAttrs(ctx, slog.LevelDebug, "could not update the list of running messages, will retry", slog.Any("error", err))
+			l.Log.LogAttrs(ctx, slog.LevelDebug, "could not update the list of running jobs, will retry", slog.Any("error", err))
 			wait.Sleep(ctx, longCall)
 		}
 	}
@@ -81,7 +81,7 @@ func (l *List) Run(ctx context.Context) {
 	l.stopped = true
 	if len(l.rows) > 0 {
 		if err := l.write(ctx, nil); err != nil {
-			l.Log.LogAttrs(ctx, slog.LevelDebug, "could not clear the list of running messages; its entries expire in a few seconds", slog.Any("error", err))
+			l.Log.LogAttrs(ctx, slog.LevelDebug, "could not clear the list of running jobs; its entries expire in a few seconds", slog.Any("error", err))
 		}
 	}
 	l.close(ctx)
@@ -248,7 +248,7 @@ func (l *List) askCancelled(ctx context.Context, b *pgx.Batch, long map[uuid.UUI
 		if long[d.Env.ID].call.HasEnded() { // the handler has already returned, so there is nothing to stop
 			return
 		}
-		l.Log.LogAttrs(ctx, slog.LevelInfo, "stopping a handler because its message was cancelled or another worker has finished it", slog.String("message_id", d.Env.ID.String()))
+		l.Log.LogAttrs(ctx, slog.LevelInfo, "stopping a handler because its job was cancelled or another worker has finished it", slog.String("message_id", d.Env.ID.String()))
 		long[d.Env.ID].call.Cancel()
 	}, nil, cancelledSQL, l.Consumer, delivery.IDs(ds))
 }

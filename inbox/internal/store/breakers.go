@@ -46,7 +46,7 @@ func (s Store) RestoreBreakers(ctx context.Context, db database.DB, handlers []*
 		Keys           []string
 	}
 	return database.Transact(ctx, db, func(tx pgx.Tx) error {
-		found, err := database.Collect[deferrals](ctx, tx, "look up the deferred messages", deferralsSQL, s.Consumer)
+		found, err := database.Collect[deferrals](ctx, tx, "look up the deferred jobs", deferralsSQL, s.Consumer)
 		for _, f := range found {
 			if i := slices.IndexFunc(handlers, func(h *delivery.Handler) bool { return streams.Covers(h.Subject, f.Subject) }); i >= 0 {
 				handlers[i].Judge.Inherit(f.Error, f.Keys)

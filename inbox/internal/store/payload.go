@@ -15,7 +15,7 @@ import (
 // ErrNoPayload means that a message's large payload is not in the database. This is expected if the message has already
 // finished, in which case the next check of the inbox skips the message.
 var ErrNoPayload = errors.New("its large payload is not in this database: payloads above 900,000 bytes stay in the " +
-	"database where the message was enqueued, and only that database's workers can read them")
+	"database where the job was enqueued, and only that database's workers can read them")
 
 const payloadSQL = `
 SELECT coalesce(payload_bytes, convert_to(payload::text, 'UTF8')),

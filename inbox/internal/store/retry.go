@@ -98,7 +98,7 @@ func (s Store) TakePostponed(ctx context.Context, db database.DB, handled []stri
 	}
 	var found []postponed
 	err = database.Transact(ctx, db, func(tx pgx.Tx) (err error) {
-		found, err = database.Collect[postponed](ctx, tx, "fetch postponed messages", takePostponedSQL, s.Consumer, most, streams.Pattern(handled))
+		found, err = database.Collect[postponed](ctx, tx, "fetch postponed jobs", takePostponedSQL, s.Consumer, most, streams.Pattern(handled))
 		return err
 	})
 	for i := range found {
@@ -107,7 +107,7 @@ func (s Store) TakePostponed(ctx context.Context, db database.DB, handled []stri
 		meta.Sequence.Stream = p.StreamSeq
 		d, err := p.Delivery(meta, "")
 		if err != nil {
-			return nil, fmt.Errorf("fetch postponed messages: %w", err)
+			return nil, fmt.Errorf("fetch postponed jobs: %w", err)
 		}
 		d.Postponed = true
 		ds = append(ds, d)
@@ -133,12 +133,12 @@ func (s Store) Wake(ctx context.Context, db database.DB, subject string, most in
 		return tx.QueryRow(ctx, wakeSQL, s.Consumer, streams.Pattern([]string{subject}), most, keys).Scan(&found)
 	})
 	if err != nil {
-		return 0, fmt.Errorf("resume the deferred messages of %s: %w", subject, err)
+		return 0, fmt.Errorf("resume the deferred jobs of %s: %w", subject, err)
 	}
 	return found, nil
 }
 
 // Probe makes a random sample of a subject's deferred messages due. Judge.Probes explains the last two arguments.
 func (s Store) Probe(ctx context.Context, db database.DB, subject string, n int, requested bool) error {
-	return database.ExecTx(ctx, db, "retry deferred messages of "+subject, `SELECT jetbox.probe($1, $2, $3, $4)`, s.Consumer, streams.Pattern([]string{subject}), n, requested)
+	return database.ExecTx(ctx, db, "retry deferred jobs of "+subject, `SELECT jetbox.probe($1, $2, $3, $4)`, s.Consumer, streams.Pattern([]string{subject}), n, requested)
 }

@@ -177,5 +177,5 @@ const partRunSQL = `SELECT jetbox.part_run($1, 100)`
 // Part disables prefetching for the messages that are waiting behind d, so that each gets its own turn. It is used when
 // one of d's successors may have crashed a worker.
 func Part(ctx context.Context, db database.DB, d *delivery.Delivery) error {
-	return database.ExecTx(ctx, db, "disable prefetching for the message's successors", partRunSQL, delivery.IDs([]*delivery.Delivery{d}))
+	return database.ExecTx(ctx, db, "disable prefetching for the job's successors", partRunSQL, delivery.IDs([]*delivery.Delivery{d}))
 }

@@ -90,7 +90,7 @@ func (p *Postgres) NoteOutage(err error) {
 	err = database.Explain(err)
 	p.outage.Store(&outage{err, time.Now()})
 	if (!database.IsOutOfConnections(err) || isDue(&p.refused, time.Minute)) && !p.warned.Swap(true) {
-		p.Log.Warn("Postgres returned an error, so messages are waiting", slog.Any("error", err))
+		p.Log.Warn("Postgres returned an error, so jobs are waiting", slog.Any("error", err))
 	}
 }
 
@@ -106,7 +106,7 @@ func (p *Postgres) MayRejectWrites() bool {
 // Outage returns an error while an outage is blocking messages.
 func (p *Postgres) Outage() error {
 	if o := p.outage.Load(); o != nil && time.Since(o.at) < 15*time.Second { // an ongoing outage is recorded again every few seconds, so an older record is stale
-		return fmt.Errorf("messages are waiting for Postgres: %w", o.err)
+		return fmt.Errorf("jobs are waiting for Postgres: %w", o.err)
 	}
 	return nil
 }

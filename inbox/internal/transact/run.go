@@ -187,7 +187,7 @@ func (t *Transaction) isolate(ds ...*delivery.Delivery) {
 
 var (
 	errTxEnded = errors.New("the handler committed or rolled back the worker's transaction, so its effects may have been committed " +
-		"without the message being marked as processed")
+		"without the job being marked as processed")
 	errTxBusy = errors.New("the handler returned success but left query results open: read or close all rows")
 	errTxLeft = errors.New("the handler returned success although a failed statement had aborted its transaction")
 )

@@ -117,11 +117,11 @@ func (b *breaker) trip(err error) {
 	if e.closed {
 		b.kind, b.probed = kindOf(err.Error()), map[string]bool{}
 	}
-	what := "the handler is busy, so its messages are being deferred"
+	what := "the handler is busy, so its jobs are being deferred"
 	if b.scope == oneKey {
-		what = "the handler is busy for one key, so the messages of that key are being deferred"
+		what = "the handler is busy for one key, so the jobs of that key are being deferred"
 	} else if e.alike {
-		what = "the handler is failing with the same error for all messages, so they are being deferred: processing resumes automatically once the handler is fixed"
+		what = "the handler is failing with the same error for all jobs, so they are being deferred: processing resumes automatically once the handler is fixed"
 	}
 	b.log.Log(context.Background(), level, what, slog.Duration("pause", b.pause), failure.Attr(err))
 }

@@ -14,7 +14,7 @@ var (
 	// ErrNoReason is used in place of a nil error that a handler has passed to Permanent, RetryAfter or Busy.
 	ErrNoReason = errors.New("the handler gave no reason")
 	// ErrSettled means that the consumer has already processed the message.
-	ErrSettled = errors.New("inbox: the message has already been processed")
+	ErrSettled = errors.New("inbox: the job has already been processed")
 	// ErrForgotten means that the inbox has no partition for the message's date.
 	ErrForgotten = errors.New("its ID is too old or too new to know whether it was processed")
 	// ErrTimeout means that a call exceeded its timeout, as opposed to being cancelled because the worker is stopping.
@@ -25,7 +25,7 @@ var (
 	ErrAbandoned = errors.New("handler ignored its context and was abandoned")
 	// ErrCancelled stops a handler whose message is already in the inbox, because it was cancelled or another worker
 	// finished it.
-	ErrCancelled = errors.New("the message was cancelled while its handler was running")
+	ErrCancelled = errors.New("the job was cancelled while its handler was running")
 )
 
 // PermanentError is a failure that retrying cannot fix.

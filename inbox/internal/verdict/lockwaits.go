@@ -11,7 +11,7 @@ import (
 )
 
 // ErrLockWaitStopped is the error of a call that was not allowed to keep waiting for a lock.
-var ErrLockWaitStopped = fmt.Errorf("%w, and was stopped so that other messages can run", ErrLocked)
+var ErrLockWaitStopped = fmt.Errorf("%w, and was stopped so that other jobs can run", ErrLocked)
 
 // LockDebt is the time that the handlers of one queue have recently wasted on blocked calls. It shrinks in real time.
 type LockDebt struct {

@@ -36,7 +36,7 @@ type Answered struct {
 // EndpointInput is a request from the HTTP endpoint that is processing a job.
 type EndpointInput struct {
 	ID            uuid.UUID `path:"id" doc:"The job's ID, a UUID"`
-	Authorization string    `header:"Authorization" doc:"The word Bearer, followed by the token that was delivered with the message: Jetbox-Progress-Token for progress, or Jetbox-Result-Token for a result or failure"`
+	Authorization string    `header:"Authorization" doc:"The word Bearer, followed by the token that was delivered with the job: Jetbox-Progress-Token for progress, or Jetbox-Result-Token for a result or failure"`
 	RawBody       []byte    `contentType:"application/json"`
 }
 
@@ -59,7 +59,7 @@ func (a *API) consumer(ctx context.Context, in *EndpointInput, header string, co
 	}
 	consumer, right := consumerOf(key, bearer(in.Authorization), in.ID)
 	if !right {
-		return "", problem(http.StatusUnauthorized, "unauthorized", "the token is missing or invalid: send \"Authorization: Bearer\" with the value of the "+header+" header that was delivered with this message")
+		return "", problem(http.StatusUnauthorized, "unauthorized", "the token is missing or invalid: send \"Authorization: Bearer\" with the value of the "+header+" header that was delivered with this job")
 	}
 	return consumer, nil
 }

@@ -140,8 +140,8 @@ func (a *API) routes() {
 
 	register(a, ScopeRead, "list-dead", "GET /dead", ok, "List dead letters, newest first", a.listDead)
 	register(a, ScopeOperate, "get-dead", "GET /dead/{id}", ok,
-		"Get a message's dead letters, including the payload and all errors", a.getDead, a.sendLarge)
-	register(a, ScopeOperate, "redrive", "POST /dead/{id}/redrive", accepted, "Redrive a dead letter, which enqueues its message again", a.redrive)
+		"Get a job's dead letters, including the payload and all errors", a.getDead, a.sendLarge)
+	register(a, ScopeOperate, "redrive", "POST /dead/{id}/redrive", accepted, "Redrive a dead letter, which enqueues its job again", a.redrive)
 	register(a, ScopeOperate, "correct", "POST /dead/{id}/correct", accepted, "Redrive a dead letter with the request body as its new payload", a.correct)
 	register(a, ScopeOperate, "redrive-many", "POST /dead/redrive", ok,
 		"Redrive dead letters, one batch per request", a.redriveMany)

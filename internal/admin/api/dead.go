@@ -30,7 +30,7 @@ type listDeadOutput struct {
 
 type getDeadOutput struct {
 	Body struct {
-		Letters []deadletter.Full `json:"letters" doc:"One dead letter for each consumer that failed to process the message"`
+		Letters []deadletter.Full `json:"letters" doc:"One dead letter for each consumer that failed to process the job"`
 	}
 }
 
@@ -39,17 +39,17 @@ type Redrive struct {
 	Consumer string     `json:"consumer,omitempty"`
 	Subject  string     `json:"subject,omitempty"`
 	Reason   string     `json:"reason,omitempty" doc:"Selects dead letters whose reason contains this text"`
-	Before   *time.Time `json:"before,omitempty" doc:"Selects only dead letters created before this time. Copy it from the first response into all later requests, or messages that fail again will be redriven endlessly"`
+	Before   *time.Time `json:"before,omitempty" doc:"Selects only dead letters created before this time. Copy it from the first response into all later requests, or jobs that fail again will be redriven endlessly"`
 	// SkipFollowed exists because a redrive does not undo the effects of an on_dead message, such as a refund.
-	SkipFollowed bool `json:"skip_followed,omitempty" doc:"Skips dead letters whose on_dead message has been sent"`
+	SkipFollowed bool `json:"skip_followed,omitempty" doc:"Skips dead letters whose on_dead job has been sent"`
 	Limit        int  `json:"limit,omitempty" minimum:"1" maximum:"500" doc:"The maximum number of dead letters to redrive in this request. The default is 100"`
 	// Except lets a client skip dead letters that were refused. Otherwise a full batch of them would block all newer dead
 	// letters.
-	Except []uuid.UUID `json:"except,omitempty" maxItems:"1000" doc:"Message IDs to skip, such as those that earlier responses listed as refused"`
+	Except []uuid.UUID `json:"except,omitempty" maxItems:"1000" doc:"Job IDs to skip, such as those that earlier responses listed as refused"`
 
 	Key     string            `json:"key,omitempty"`
-	Since   time.Time         `json:"since,omitzero" required:"false" doc:"Selects only messages that were enqueued at or after this time"`
-	Until   time.Time         `json:"until,omitzero" required:"false" doc:"Selects only messages that were enqueued before this time"`
+	Since   time.Time         `json:"since,omitzero" required:"false" doc:"Selects only jobs that were enqueued at or after this time"`
+	Until   time.Time         `json:"until,omitzero" required:"false" doc:"Selects only jobs that were enqueued before this time"`
 	Payload map[string]string `json:"payload,omitempty" doc:"Conditions on the JSON payload. Each key is a field path, such as order.id, and each value is the text that the field must equal"`
 }
 
@@ -135,7 +135,7 @@ func (a *API) redriveOne(ctx context.Context, id uuid.UUID, payload operator.Cor
 		return nil, err
 	}
 	if len(out.Refused) > 0 {
-		return nil, problem(http.StatusUnprocessableEntity, "job_refused", "the message cannot be redriven: "+out.Refused[0].Rule)
+		return nil, problem(http.StatusUnprocessableEntity, "job_refused", "the job cannot be redriven: "+out.Refused[0].Rule)
 	}
 	if payload != nil && out.Letters == 0 {
 		return nil, problem(http.StatusNotFound, "not_found", "no dead letter has this ID, so no payload was changed")
@@ -185,7 +185,7 @@ func parseRedrive(body []byte) (Redrive, error) {
 		return r, badJSON("/limit", "must be between 1 and 500")
 	}
 	if len(r.Except) > 1000 {
-		return r, badJSON("/except", "must list at most 1000 messages")
+		return r, badJSON("/except", "must list at most 1000 jobs")
 	}
 	return r, nil
 }

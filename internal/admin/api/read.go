@@ -192,7 +192,7 @@ func (a *API) stream(ctx context.Context, w http.ResponseWriter, id uuid.UUID, s
 
 type rulesOutput struct {
 	Body struct {
-		Subjects  []holdups.SubjectStatus `json:"subjects" doc:"The ordering rules and limits of each subject, and the number of messages waiting for their turn"`
+		Subjects  []holdups.SubjectStatus `json:"subjects" doc:"The ordering rules and limits of each subject, and the number of jobs waiting for their turn"`
 		Schedules []operator.Repeating    `json:"schedules" doc:"The cron schedules, with their last and next runs"`
 	}
 }

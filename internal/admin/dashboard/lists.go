@@ -129,7 +129,7 @@ func (d *Dashboard) list(v *visit, f holdups.Facts, limit int) (l list, err erro
 	if m := explain(err); m != nil {
 		return l, m
 	} else if err != nil {
-		d.log.WarnContext(v.ctx(), "listing messages failed", "error", err)
+		d.log.WarnContext(v.ctx(), "listing jobs failed", "error", err)
 		l.Trouble = "The search for jobs timed out. The rest of this page is up to date."
 		return l, nil
 	}

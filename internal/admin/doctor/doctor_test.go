@@ -381,7 +381,7 @@ func TestPostgres_NamesStepsThatNoStreamTakes(t *testing.T) {
 	}
 	execute(t, connect(t, db), `INSERT INTO jetbox.relay_stream (name, takes) VALUES ('JOBS', '^(jobs[.].+)$')`)
 	found := slices.DeleteFunc(examine(t, db, cfg), func(f doctor.Finding) bool { return f.Check != "next_step" })
-	if len(found) != 1 || !strings.Contains(found[0].Found, "sends follow-up messages to mail.send") {
+	if len(found) != 1 || !strings.Contains(found[0].Found, "sends follow-up jobs to mail.send") {
 		t.Errorf("found %v, want mail.send", found)
 	}
 }

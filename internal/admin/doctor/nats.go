@@ -91,7 +91,7 @@ func (f *findings) stream(ctx context.Context, js jetstream.JetStream, want jets
 		has := s.CachedInfo().Config
 		subjects, fix := streams.Untaken(has, want)
 		f.note(len(subjects) > 0, Warning, "stream_subjects", fmt.Sprintf("stream %s was created by another program and accepts only %s, so "+
-			"other messages on %s stay in the outbox", want.Name, strings.Join(has.Subjects, ", "), strings.Join(subjects, ", ")), fix)
+			"other jobs on %s stay in the outbox", want.Name, strings.Join(has.Subjects, ", "), strings.Join(subjects, ", ")), fix)
 	}
 	f.note(want.Replicas > 1 && !isClustered(s.CachedInfo()), Error, "streams",
 		fmt.Sprintf("stream %s is configured with %d replicas, but NATS is a single server", want.Name, want.Replicas), "remove replicas from jetbox.yaml, or use a NATS cluster")

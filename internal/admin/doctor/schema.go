@@ -4,7 +4,7 @@ import "github.com/jetboxhq/jetbox/internal/database"
 
 var schemaLooks = []look{
 	{"the outbox's sequence", `
-SELECT 'error', 'sequence_cache', format('jetbox.outbox_id_seq was altered (cache %s): messages of one key can be published out of order', seqcache),
+SELECT 'error', 'sequence_cache', format('jetbox.outbox_id_seq was altered (cache %s): jobs of one key can be published out of order', seqcache),
 	'ALTER SEQUENCE jetbox.outbox_id_seq INCREMENT 1 CACHE 1 NO CYCLE'
 FROM pg_sequence WHERE seqrelid = 'jetbox.outbox_id_seq'::regclass AND (seqcache <> 1 OR seqincrement <> 1 OR seqcycle)`},
 
@@ -22,7 +22,7 @@ WHERE NOT EXISTS (
 	WHERE i.indrelid = to_regclass('jetbox.outbox_' || n) AND i.indisvalid AND a.amname = kind)`},
 
 	{"the inbox's partitions", `
-SELECT 'error', 'inbox_partitions', format('the inbox has partitions only until %s: after that, workers cannot process messages', coalesce((max(w) + 7)::text, 'never')),
+SELECT 'error', 'inbox_partitions', format('the inbox has partitions only until %s: after that, workers cannot process jobs', coalesce((max(w) + 7)::text, 'never')),
 	'start a relay or a worker, or run SELECT * FROM jetbox.maintain_inbox(''14 days'', ''14 days'')'
 FROM jetbox.inbox_weeks() w HAVING coalesce(max(w) + 7, '-infinity') < (now() AT TIME ZONE 'UTC')::date + 3`},
 
@@ -48,7 +48,7 @@ WHERE c.oid = 'jetbox.broker'::regclass AND a.privilege_type = 'SELECT' AND a.gr
 	AND a.grantee IN (SELECT (aclexplode(d.defaclacl)).grantee FROM pg_default_acl d WHERE d.defaclrole = c.relowner AND d.defaclobjtype = 'r')`},
 
 	{"the rules", `
-SELECT 'note', 'rule_override', format('the rule for %s overrides the ordered rule for %s, so its messages are not ordered relative to the other subjects', s.pattern, o.pattern),
+SELECT 'note', 'rule_override', format('the rule for %s overrides the ordered rule for %s, so its jobs are not ordered relative to the other subjects', s.pattern, o.pattern),
 	format('if they must be ordered, delete the rule for %s, and add its limits to the rule for %s', s.pattern, o.pattern)
 FROM jetbox.subject s JOIN jetbox.subject o ON o.ordered AND o.pattern <> s.pattern AND length(o.pattern) <= length(s.pattern) AND jetbox.matches(s.pattern, ARRAY[o.pattern])
 ORDER BY s.pattern LIMIT 10`},
@@ -108,7 +108,7 @@ WITH shared AS (
 		SELECT FROM pg_shdepend WHERE dbid = d.oid AND refclassid = 'pg_authid'::regclass AND refobjid IN (SELECT oid FROM shared))
 )
 SELECT 'warning', 'shared_roles',
-	format('the roles of jetbox are also used in other databases of this cluster, such as %I, whose users can connect to %I and have the same privileges on its messages',
+	format('the roles of jetbox are also used in other databases of this cluster, such as %I, whose users can connect to %I and have the same privileges on its jobs',
 		(SELECT min(datname) FROM others), current_database()),
 	format('as the owner of the database, add any missing users to the GRANT and run: GRANT CONNECT ON DATABASE %1$I TO %2$s; REVOKE CONNECT ON DATABASE %1$I FROM %3$s',
 		current_database(), (SELECT string_agg(quote_ident(u.rolname), ', ' ORDER BY u.rolname) FROM pg_roles u WHERE u.rolname = session_user OR u.rolcanlogin AND NOT u.rolsuper AND u.oid IN (
@@ -144,7 +144,7 @@ FROM missing WHERE part IN ('relay', 'worker') AND (SELECT count(DISTINCT part) 
 
 // stepsLook finds follow-up messages that would become dead letters. It finds nothing until a relay has run in the database.
 var stepsLook = look{"the next steps", `
-SELECT 'error', 'next_step', 'a handler sends follow-up messages to ' || s || ', which no stream accepts, so they become dead letters',
+SELECT 'error', 'next_step', 'a handler sends follow-up jobs to ' || s || ', which no stream accepts, so they become dead letters',
 	'add ' || s || ' to the subjects of a stream in the relay''s jetbox.yaml, or fix the handler''s then, on_declined or on_dead'
 FROM unnest(@steps::text[]) AS s
 WHERE s <> '' AND EXISTS (SELECT FROM jetbox.relay_stream) AND NOT EXISTS (SELECT FROM jetbox.relay_stream r WHERE s ~ r.takes)`}

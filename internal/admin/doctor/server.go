@@ -8,12 +8,12 @@ UNION ALL
 SELECT 'error', 'standby', 'this server is a standby', 'point DATABASE_URL at the primary, or add target_session_attrs=read-write'
 WHERE pg_is_in_recovery()
 UNION ALL
-SELECT 'error', 'fsync', format('fsync is %s, full_page_writes is %s: a machine crash can destroy committed messages', fsync, pages),
+SELECT 'error', 'fsync', format('fsync is %s, full_page_writes is %s: a machine crash can destroy committed jobs', fsync, pages),
 	'ALTER SYSTEM RESET fsync; ALTER SYSTEM RESET full_page_writes; SELECT pg_reload_conf();'
 FROM current_setting('fsync') AS fsync, current_setting('full_page_writes') AS pages WHERE 'off' IN (fsync, pages)`},
 
 	{"the encoding", `
-SELECT 'error', 'encoding', 'server_encoding is ' || name || ': Postgres rejects messages with characters that this encoding lacks',
+SELECT 'error', 'encoding', 'server_encoding is ' || name || ': Postgres rejects jobs with characters that this encoding lacks',
 	'pg_dump this database into one created with CREATE DATABASE ... TEMPLATE template0 ENCODING ''UTF8'''
 FROM current_setting('server_encoding') AS name WHERE name <> 'UTF8'`},
 
@@ -46,7 +46,7 @@ FROM pg_settings JOIN (VALUES
 		'ALTER ROLE CURRENT_USER SET lock_timeout = 0'),
 	('warning', 'enable_seqscan', 'off', NULL, 'unless jit is off too, Postgres compiles even small queries, which delays each job by seconds',
 		'ALTER ROLE CURRENT_USER SET enable_seqscan = on'),
-	('error', 'session_replication_role', 'replica', NULL, 'the outbox''s trigger does not run, so invalid messages are accepted',
+	('error', 'session_replication_role', 'replica', NULL, 'the outbox''s trigger does not run, so invalid jobs are accepted',
 		'ALTER ROLE CURRENT_USER RESET session_replication_role')
 ) AS rule (level, name, wrong, below, why, fix) USING (name)
 WHERE CASE WHEN below IS NULL THEN reset_val = wrong ELSE reset_val::int BETWEEN 1 AND below - 1 END`},
@@ -64,12 +64,12 @@ HAVING count(*) > 0`},
 	// Prepared transactions are included, because they never time out. Postgres's own processes, such as autovacuum, are ignored.
 	{"open transactions", `
 SELECT 'warning', 'hidden_transactions',
-	format('role %s cannot see other roles'' transactions, so doctor cannot detect old transactions that delay messages', session_user),
+	format('role %s cannot see other roles'' transactions, so doctor cannot detect old transactions that delay jobs', session_user),
 	format('GRANT pg_read_all_stats TO %I', session_user)
 WHERE NOT pg_has_role(current_user, 'pg_read_all_stats', 'USAGE')
 UNION ALL
 SELECT 'warning', 'old_transaction',
-	format('%s has been open for %s s: it blocks vacuum and can block migrations, and any messages that it has sent are not published yet', who, round(extract(epoch FROM now() - since))),
+	format('%s has been open for %s s: it blocks vacuum and can block migrations, and any jobs that it has sent are not published yet', who, round(extract(epoch FROM now() - since))),
 	'commit it, or run ' || fix
 FROM (
 	SELECT format('transaction of %s, pid %s,', coalesce(usename, '?'), pid), xact_start, format('SELECT pg_terminate_backend(%s)', pid)
@@ -82,7 +82,7 @@ FROM (
 	// Row level security can hide the schema version, so this check runs even if the schema check fails. It is an error even if this
 	// role sees all rows, because the daemons may use another role.
 	{"row level security", `
-SELECT 'error', 'row_security', format('row level security is on for %s: daemons that do not own the table fail, and applications cannot enqueue messages', oid::regclass),
+SELECT 'error', 'row_security', format('row level security is on for %s: daemons that do not own the table fail, and applications cannot enqueue jobs', oid::regclass),
 	format('ALTER TABLE %s DISABLE ROW LEVEL SECURITY', oid::regclass)
 FROM pg_class WHERE relnamespace = to_regnamespace('jetbox') AND relrowsecurity ORDER BY relname`},
 }

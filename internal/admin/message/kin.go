@@ -80,7 +80,7 @@ func ReadKin(ctx context.Context, db database.DB, id uuid.UUID) (Kin, error) {
 	relatives, err := database.Collect[struct {
 		LedTo bool
 		Relative
-	}](ctx, db, "message: read related messages", kinSQL, id)
+	}](ctx, db, "message: read related jobs", kinSQL, id)
 	for _, r := range relatives {
 		if r.LedTo {
 			k.LedTo = append(k.LedTo, r.Relative)

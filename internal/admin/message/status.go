@@ -46,7 +46,7 @@ const (
 type Status struct {
 	ID        uuid.UUID            `json:"id" db:"id"`
 	State     string               `json:"state" enum:"scheduled,waiting,running,retrying,done,dead,cancelled,merged,expired,published,unknown" doc:"The job's state, as lists and the status filter name it. published: the job is an event for other services, and no consumer of this database receives it"`
-	Status    string               `json:"status" enum:"queued,scheduled,sent,done,dead,cancelled,merged,expired,unknown" doc:"Like state, but with queued or sent instead of waiting, running, retrying and published. sent: the message is in NATS and no worker has finished it yet. merged: it was merged into another job with the same unique_key. expired: it exceeded its stream's max_age. unknown: the job was accepted, but its records have since been deleted"`
+	Status    string               `json:"status" enum:"queued,scheduled,sent,done,dead,cancelled,merged,expired,unknown" doc:"Like state, but with queued or sent instead of waiting, running, retrying and published. sent: the job is in NATS and no worker has finished it yet. merged: it was merged into another job with the same unique_key. expired: it exceeded its stream's max_age. unknown: the job was accepted, but its records have since been deleted"`
 	Subject   *string              `json:"subject,omitempty"`
 	Consumer  *string              `json:"consumer,omitempty"`
 	Result    json.RawMessage      `json:"result,omitempty" doc:"The value that the handler returned. For a merged job, merged_into has the ID of the job that replaced it"`
@@ -157,7 +157,7 @@ const endedSQL = `SELECT coalesce(json_object_agg(id, true), '{}') FROM jetbox.e
 // Ended returns which of the given messages have finished. It uses a single query, so it is efficient for many IDs.
 func Ended(ctx context.Context, db database.DB, ids []uuid.UUID) (ended map[uuid.UUID]bool, err error) {
 	if err := db.QueryRow(ctx, endedSQL, ids).Scan(&ended); err != nil {
-		return nil, fmt.Errorf("message: check for finished messages: %w", err)
+		return nil, fmt.Errorf("message: check for finished jobs: %w", err)
 	}
 	return ended, nil
 }
@@ -197,7 +197,7 @@ ORDER BY started_at, message_id LIMIT $1`
 
 // ListAtWork returns the messages that have been running for more than a second, longest first.
 func ListAtWork(ctx context.Context, db database.Querier, limit int) ([]AtWork, error) {
-	return database.Collect[AtWork](ctx, db, "message: list running messages", atWorkSQL, limit)
+	return database.Collect[AtWork](ctx, db, "message: list running jobs", atWorkSQL, limit)
 }
 
 // Awaited is a message whose handler has returned and that is awaiting an external answer.
@@ -215,5 +215,5 @@ SELECT message_id AS id, subject, consumer, attempt, since, until FROM jetbox.aw
 
 // ListAwaited returns the messages that are awaiting an answer, earliest deadline first.
 func ListAwaited(ctx context.Context, db database.Querier, limit int) ([]Awaited, error) {
-	return database.Collect[Awaited](ctx, db, "message: list messages awaiting an answer", awaitedSQL, limit)
+	return database.Collect[Awaited](ctx, db, "message: list jobs awaiting an answer", awaitedSQL, limit)
 }

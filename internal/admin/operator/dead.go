@@ -21,8 +21,8 @@ import (
 
 // Outcome is the result of a redrive or a discard.
 type Outcome struct {
-	Messages []uuid.UUID `json:"ids" doc:"The IDs of the messages"`
-	Letters  int         `json:"letters" doc:"The number of dead letters. A message has one for each consumer that failed to process it"`
+	Messages []uuid.UUID `json:"ids" doc:"The IDs of the jobs"`
+	Letters  int         `json:"letters" doc:"The number of dead letters. A job has one for each consumer that failed to process it"`
 	Refused  []Refusal   `json:"refused,omitempty"` // letters that the outbox or the inbox would reject; they remain dead letters
 
 	Last deadletter.Place `json:"-"` // the position of the last letter processed, where the next call can resume
@@ -31,7 +31,7 @@ type Outcome struct {
 // Refusal explains why a dead letter could not be redriven.
 type Refusal struct {
 	ID   uuid.UUID `json:"id"`
-	Rule string    `json:"rule" doc:"Why the message was refused: it violates a constraint of jetbox.outbox, or its ID is too old"`
+	Rule string    `json:"rule" doc:"Why the job was refused: it violates a constraint of jetbox.outbox, or its ID is too old"`
 }
 
 // Redrive re-enqueues the dead letters that match f, with their original IDs. It handles at most limit letters, in one

@@ -26,7 +26,7 @@ import (
 var (
 	ErrBroker   = errors.New("NATS rejected the request or is unreachable")
 	ErrForeign  = errors.New("the consumer belongs to another database")
-	ErrGone     = errors.New("operator: the message is no longer in the outbox")
+	ErrGone     = errors.New("operator: the job is no longer in the outbox")
 	ErrNoRepeat = errors.New("operator: there is no schedule with this name")
 	ErrFromFile = errors.New("operator: the schedule is defined in jetbox.yaml: remove it there, or pause it")
 )
@@ -34,7 +34,7 @@ var (
 // StateError is returned if a message's state does not allow the requested action.
 type StateError struct{ Status message.Status }
 
-func (e *StateError) Error() string { return "operator: message is " + e.Status.State }
+func (e *StateError) Error() string { return "operator: job is " + e.Status.State }
 
 // Cancel cancels a message for all consumers that have not processed it. A scheduled message is deleted, an open batch is closed
 // without its final message, and any other message is skipped by the workers.

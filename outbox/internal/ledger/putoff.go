@@ -56,5 +56,5 @@ func putOffRows(ctx context.Context, tx pgx.Tx, rows []records.Row) error {
 	for i := range rows {
 		c.AddRow(rows[i].Content())
 	}
-	return database.Exec(ctx, tx, "defer messages until their stream accepts them", putOffSQL, append(c.Args(), untakenPause)...)
+	return database.Exec(ctx, tx, "defer jobs until their stream accepts them", putOffSQL, append(c.Args(), untakenPause)...)
 }

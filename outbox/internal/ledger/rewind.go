@@ -13,7 +13,7 @@ import (
 )
 
 // ErrRewound stops a pipeline whose position no longer matches the ledger, because the relay was rewound.
-var ErrRewound = errors.New("the relay was rewound to republish messages")
+var ErrRewound = errors.New("the relay was rewound to republish jobs")
 
 // GoBack rewinds a stream that has lost messages to row target of its ledger. The argument "has" describes the stream's
 // current state.

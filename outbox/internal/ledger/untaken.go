@@ -58,7 +58,7 @@ func (l *Ledger) judgeUntaken(ctx context.Context, b *records.Batch) error {
 	rows, _ := l.Conn.Query(ctx, settledBeforeSQL, ids, slices.Min(ids), slices.Max(ids), messages, subjects) // CollectRows returns the query's error
 	list, err := pgx.CollectRows(rows, pgx.RowTo[int64])
 	if err != nil {
-		return fmt.Errorf("check which messages were published to an earlier stream: %w", err)
+		return fmt.Errorf("check which jobs were published to an earlier stream: %w", err)
 	}
 	settled := make(map[int64]bool, len(list))
 	for _, id := range list {
@@ -101,7 +101,7 @@ func (l *Ledger) spareFinished(ctx context.Context, b *records.Batch) error {
 		return nil
 	}
 	if err := l.Conn.QueryRow(ctx, finishedSQL, ids, subjects).Scan(&ids); err != nil {
-		return fmt.Errorf("check which messages without a consumer have finished: %w", err)
+		return fmt.Errorf("check which jobs without a consumer have finished: %w", err)
 	}
 	b.Dead = slices.DeleteFunc(b.Dead, func(d deadletter.Letter) bool { return slices.Contains(ids, d.MessageID) })
 	return nil
@@ -144,5 +144,5 @@ func returnTurns(ctx context.Context, tx pgx.Tx, rows []records.Row) error {
 	if len(rows) == 0 {
 		return nil
 	}
-	return database.Exec(ctx, tx, "defer messages until a stream accepts them", returnTurnsSQL, messageIDs(rows))
+	return database.Exec(ctx, tx, "defer jobs until a stream accepts them", returnTurnsSQL, messageIDs(rows))
 }

@@ -51,7 +51,7 @@ func (o *Owner) recall(ctx context.Context, db database.DB, want []jetstream.Str
 			continue
 		}
 		o.Log.LogAttrs(ctx, slog.LevelError, "Postgres was restored to a time before this stream had its subjects, so unfinished "+
-			"messages are being republished",
+			"jobs are being republished",
 			slog.String("stream", s.Name))
 		if err := ledger.GoBack(ctx, db, s.Name, 0, "the database was restored to a time before this stream had its subjects", has); err != nil {
 			return err

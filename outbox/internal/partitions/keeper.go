@@ -122,7 +122,7 @@ func (r *Keeper) clean(ctx context.Context, lap int64, crowded bool, find Finder
 	switch {
 	case s.overflows():
 		r.visits[lap%children] = visit{lap: lap, at: time.Now()}
-		r.log.LogAttrs(ctx, slog.LevelWarn, "the outbox is growing because an old partition still holds a large backlog of unfinished messages; "+
+		r.log.LogAttrs(ctx, slog.LevelWarn, "the outbox is growing because an old partition still holds a large backlog of unfinished jobs; "+
 			"run jetbox status to see why they are waiting", slog.Int64("partition", lap%children))
 	case !s.done():
 		r.scan = s

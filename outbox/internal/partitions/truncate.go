@@ -124,7 +124,7 @@ func checkPublished(ctx context.Context, tx pgx.Tx, lap int64) (*scan, error) {
 	s := &scan{lap: lap}
 	var pending bool
 	if err := tx.QueryRow(ctx, fmt.Sprintf(pendingSQL, lap%children), LastID(lap)).Scan(&pending, &s.snapshot, &s.end); err != nil {
-		return nil, fmt.Errorf("check for pending messages: %w", err)
+		return nil, fmt.Errorf("check for pending jobs: %w", err)
 	}
 	if pending {
 		return nil, nil
@@ -149,7 +149,7 @@ func (r *Keeper) truncate(ctx context.Context, s *scan) (truncated bool, err err
 		}
 		var late bool
 		if err := tx.QueryRow(ctx, fmt.Sprintf(lateSQL, child), s.snapshot).Scan(&late); err != nil {
-			return fmt.Errorf("check for messages inserted since the scan began: %w", err)
+			return fmt.Errorf("check for jobs inserted since the scan began: %w", err)
 		}
 		if late {
 			return nil
@@ -176,7 +176,7 @@ func readStragglers(ctx context.Context, tx pgx.Tx, child int64, stragglers []St
 	}
 	var rows bytes.Buffer
 	if _, err := tx.Conn().PgConn().CopyTo(ctx, &rows, fmt.Sprintf(copyOutSQL, child, strings.Join(xids, ","), strings.Join(ids, ","))); err != nil {
-		return nil, fmt.Errorf("read unfinished messages: %w", err)
+		return nil, fmt.Errorf("read unfinished jobs: %w", err)
 	}
 	return &rows, nil
 }
@@ -188,9 +188,9 @@ func replaceRows(ctx context.Context, tx pgx.Tx, child int64, rows *bytes.Buffer
 		return err
 	}
 	if _, err := tx.Conn().PgConn().CopyFrom(ctx, rows, fmt.Sprintf(copyInSQL, child)); err != nil {
-		return fmt.Errorf("reinsert unfinished messages: %w", err)
+		return fmt.Errorf("reinsert unfinished jobs: %w", err)
 	}
-	return database.Exec(ctx, tx, "index unfinished messages", summarizeSQL, child, 0)
+	return database.Exec(ctx, tx, "index unfinished jobs", summarizeSQL, child, 0)
 }
 
 // quickly runs do in a transaction with short timeouts. A timeout is not an error: the next call of Tidy tries again.

@@ -107,7 +107,7 @@ func (t *Table) awaitStandby(ctx context.Context, written string) error {
 		err := t.Conn.QueryRow(ctx, standbySQL, t.Standby, written).Scan(&flushed, &has)
 		switch {
 		case errors.Is(err, pgx.ErrNoRows):
-			return fmt.Errorf("standby %s is not connected, and messages are waiting for it", t.Standby)
+			return fmt.Errorf("standby %s is not connected, and jobs are waiting for it", t.Standby)
 		case err != nil:
 			return fmt.Errorf("wait for standby %s: %w", t.Standby, err)
 		case flushed == "":
@@ -116,7 +116,7 @@ func (t *Table) awaitStandby(ctx context.Context, written string) error {
 			return ctx.Err()
 		}
 	}
-	return fmt.Errorf("standby %s is lagging: it has flushed %s, and messages are waiting for %s", t.Standby, flushed, written)
+	return fmt.Errorf("standby %s is lagging: it has flushed %s, and jobs are waiting for %s", t.Standby, flushed, written)
 }
 
 // firstSQL finds the lowest id in a window, and reads no rows outside of that window.

@@ -88,4 +88,4 @@ func (b *Batch) LeaveOut(ended func(*Row) bool) {
 }
 
 // NoInterest is the suffix of a dead letter's reason if an interest stream would have dropped the message.
-const NoInterest = "has interest retention, and no consumer subscribes to this subject: start its worker, then redrive the message"
+const NoInterest = "has interest retention, and no consumer subscribes to this subject: start its worker, then redrive the job"

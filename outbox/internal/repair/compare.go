@@ -280,7 +280,7 @@ func (c *Comparison) compare(ctx context.Context, of confirmed, entries []entry,
 		return err
 	}
 	if c.OwnBroker && of.Took != nil {
-		c.Log.LogAttrs(ctx, slog.LevelInfo, "a removed stream was on another process's NATS server, so its unfinished messages are being republished",
+		c.Log.LogAttrs(ctx, slog.LevelInfo, "a removed stream was on another process's NATS server, so its unfinished jobs are being republished",
 			slog.String("stream", of.Stream), slog.Int("messages", resent))
 		return nil
 	}

@@ -113,6 +113,6 @@ func (l Losses) takeOver(ctx context.Context, db database.DB, name string) (seq 
 	if err := db.QueryRow(ctx, settledSQL, name).Scan(&seq); err != nil {
 		return 0, fmt.Errorf("find the last acknowledged batch of stream %s: %w", name, err)
 	}
-	l.Log.LogAttrs(ctx, slog.LevelDebug, "the stream has moved to this process, so unfinished messages are being republished", slog.String("stream", name))
+	l.Log.LogAttrs(ctx, slog.LevelDebug, "the stream has moved to this process, so unfinished jobs are being republished", slog.String("stream", name))
 	return seq, nil
 }

@@ -73,7 +73,7 @@ func (s Stragglers) Find(ctx context.Context, child int64, from, to uint32) ([]p
 		if err := database.Exec(ctx, tx, "prefer indexes", database.ByIndexSQL); err != nil {
 			return err
 		}
-		rows, err = database.Collect[found](ctx, tx, "find unfinished messages", fmt.Sprintf(stragglersSQL, child), args)
+		rows, err = database.Collect[found](ctx, tx, "find unfinished jobs", fmt.Sprintf(stragglersSQL, child), args)
 		return err
 	})
 	if err != nil {
@@ -87,7 +87,7 @@ func (s Stragglers) Find(ctx context.Context, child int64, from, to uint32) ([]p
 	}
 	if dead := len(rows) - len(stragglers); dead > 0 {
 		s.Metrics.Dead.Add(float64(dead))
-		s.Log.LogAttrs(ctx, slog.LevelError, "messages became dead letters because no worker processed them within the inbox retention; "+
+		s.Log.LogAttrs(ctx, slog.LevelError, "jobs became dead letters because no worker processed them within the inbox retention; "+
 			"list them with jetbox dead", slog.Int("messages", dead))
 	}
 	return stragglers, nil

@@ -51,7 +51,7 @@ const moveDueSQL = `SELECT jetbox.move_due(2000)`
 func moveDue(ctx context.Context, conn *pgx.Conn) error {
 	for more := true; more; {
 		if err := conn.QueryRow(ctx, moveDueSQL).Scan(&more); err != nil {
-			return fmt.Errorf("enqueue scheduled messages: %w", err)
+			return fmt.Errorf("enqueue scheduled jobs: %w", err)
 		}
 	}
 	return nil

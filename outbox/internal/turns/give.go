@@ -89,9 +89,9 @@ func (g *Giver) Run(ctx context.Context) error {
 		release()
 		switch {
 		case closed:
-			return wait.UnlessDone(ctx, fmt.Errorf("release waiting messages: %w", err))
+			return wait.UnlessDone(ctx, fmt.Errorf("release waiting jobs: %w", err))
 		case err != nil:
-			text := "could not release the messages that are waiting for their turn, will retry"
+			text := "could not release the jobs that are waiting for their turn, will retry"
 			if database.IsLockTimeout(err) {
 				text += ": an open transaction holds a lock on one of jetbox's tables"
 			}
@@ -139,7 +139,7 @@ func (g *Giver) pass(ctx context.Context) error {
 		from := read.Table{Conn: g.conn, Takes: s.Takes, Standby: g.Standby}
 		given, err := from.Turns(ctx, *since)
 		if err != nil {
-			return fmt.Errorf("read the released messages: %w", err)
+			return fmt.Errorf("read the released jobs: %w", err)
 		}
 		if s.Backlog.CompareAndSwap(since, &given.Snap) && len(given.Rows) > 0 { // the swap fails if the backlog has just ended
 			s.Turned <- given.Rows

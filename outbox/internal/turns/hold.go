@@ -106,9 +106,9 @@ func Hold(ctx context.Context, tx pgx.Tx, rows []records.Row, at int64) error {
 		places, patterns, lines = append(places, r.ID), append(patterns, pattern), append(lines, line)
 		single = append(single, alike[[2]string{r.Subject, r.UniqueKey}] == 1)
 	}
-	err := database.Exec(ctx, tx, "store the messages that must wait for their turn", holdSQL, append(c.Args(), places, patterns, lines, at, single)...)
+	err := database.Exec(ctx, tx, "store the jobs that must wait for their turn", holdSQL, append(c.Args(), places, patterns, lines, at, single)...)
 	if err != nil || rand.N(analyzeEvery) >= len(rows) {
 		return err
 	}
-	return database.Exec(ctx, tx, "analyze the waiting messages", `SELECT jetbox.analyze_waiting()`)
+	return database.Exec(ctx, tx, "analyze the waiting jobs", `SELECT jetbox.analyze_waiting()`)
 }
