@@ -1,5 +1,6 @@
 // The worker and the test helpers both call handlers through this module.
 import { AsyncResource } from 'node:async_hooks'
+import { warnOnce } from './errors.js'
 import type { Definition, JobContext } from './job.js'
 import { type Middleware, surround } from './middleware.js'
 import { Declined, Permanent } from './outcomes.js'
@@ -33,14 +34,17 @@ const largestResult = 900_000
 const declinedWrapper = '{"jetbox.declined" : }'
 
 /** A result that cannot be stored fails the job only if a next step needs it. A retry would not help. */
-function encode<Tx>(result: unknown, declined: boolean, { options, transactional }: Definition<Tx>): string {
+function encode<Tx>(result: unknown, declined: boolean, { name, options, transactional }: Definition<Tx>): string {
   const needed = declined ? options.onDeclined : options.next
   let json: string
   try {
     json = toJSON(result)
   } catch (cause) {
-    if (!needed) return '{"unencodable":true}'
     const fix = 'return a value that JSON.stringify accepts'
+    if (!needed) {
+      warnOnce(`job ${name}: its result is not JSON, so it is not stored: ${fix}`)
+      return '{"unencodable":true}'
+    }
     throw new Permanent(`the handler has finished, but its result cannot be passed to the next job: ${fix}`, { cause })
   }
   if (Buffer.byteLength(json) + (declined ? declinedWrapper.length : 0) <= largestResult) return json

@@ -48,6 +48,9 @@ export async function query<Db>(
       const fix = 'run `npx jetbox migrate up` with DATABASE_URL set, or call `await jobs.migrate()`'
       throw explained(`the jetbox schema is missing from this database, or is out of date: ${fix}`)
     }
+    if (error instanceof TypeError) {
+      error.message += ': check that the first argument is a transaction or client of your database library'
+    }
     if (code === '42501') throw explained(`this call needs the role ${role}: run GRANT ${role} TO your database user`)
     const invalidJob = code === '23514' && cause?.message.match(/job at index \d+.*/)
     throw invalidJob ? explained(invalidJob[0]) : error

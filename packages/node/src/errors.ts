@@ -57,3 +57,10 @@ function messageOf(value: unknown): string {
   if ('message' in value && typeof value.message === 'string') return value.message
   return `an object with the properties {${Object.keys(value).join(', ')}}`
 }
+
+const reported = new Set<string>()
+
+export function warnOnce(warning: string): void {
+  if (!reported.has(warning)) process.emitWarning(warning, 'JetboxWarning')
+  reported.add(warning)
+}

@@ -1,4 +1,5 @@
 // JavaScript callers have no type checker, and may pass the options of another job queue.
+import { warnOnce } from './errors.js'
 import type { Definition, EnqueueOptions } from './job.js'
 
 export const jobOptions: (keyof Definition<never>['options'])[] = [
@@ -29,14 +30,10 @@ export const enqueueOptions: (keyof EnqueueOptions)[] = [
   'headers',
 ]
 
-const reported = new Set<string>()
-
 /** Warns once about each unknown option. An error would break programs that pass extra properties on purpose. */
 export function checkOptions(job: string, options: object, known: string[]): void {
   for (const name in options) {
     if (known.includes(name)) continue
-    const warning = `job ${job}: the unknown option ${name} is ignored: use one of ${known.join(', ')}`
-    if (!reported.has(warning)) process.emitWarning(warning, 'JetboxWarning')
-    reported.add(warning)
+    warnOnce(`job ${job}: the unknown option ${name} is ignored: use one of ${known.join(', ')}`)
   }
 }

@@ -133,6 +133,7 @@ export class Producer<Db> {
 const text = (value: unknown): string | undefined => (value === undefined || value === null ? undefined : String(value))
 
 function encode({ kind, payload, options }: PreparedJob, label: string): Encoded {
+  if (options.runAt && !options.runAt.toISOString) throw new JetboxError(`${label}: runAt must be a Date`)
   try {
     return {
       subject: kind.subject,

@@ -1,5 +1,6 @@
 import { call, checkCursor } from './call.js'
 import { type Database, query } from './database.js'
+import { warnOnce } from './errors.js'
 import type { Definition, JobContext } from './job.js'
 import type { Middleware } from './middleware.js'
 import { JetboxError } from './outcomes.js'
@@ -25,6 +26,7 @@ interface Pending {
 }
 
 const enqueuedSQL = `SELECT row_to_json(j)::text AS job, pg_current_xact_id_if_assigned()::text AS xid FROM jetbox.enqueued_jobs() j`
+const xidSQL = 'SELECT pg_current_xact_id()::text AS xid'
 
 /** The headers that a next step does not inherit, as listed in docs/steps.md. */
 const ownHeader = /^(content-.*|(repr-)?digest|etag|ce-.*|scheduled-at)$/i
@@ -73,6 +75,7 @@ export class TestRunner<Tx extends Db, Db> {
 
   private async pending(tx: Tx): Promise<Pending[]> {
     const rows = await query<Db>(this.database, tx, enqueuedSQL)
+    if (rows.length === 0) await this.checkTransaction(tx)
     return rows
       .map(row => {
         const { message_id: id, subject, payload, key, headers, run_at, after } = JSON.parse(row.job as string)
@@ -87,6 +90,14 @@ export class TestRunner<Tx extends Db, Db> {
         return { job, after, xid: row.xid as string }
       })
       .filter(({ job, xid }) => !this.finished.has(`${xid}/${job.id}`))
+  }
+
+  /** Outside a transaction, a test that expects no jobs would always pass. */
+  private async checkTransaction(tx: Tx): Promise<void> {
+    const xid = async (): Promise<unknown> => (await this.database.query(tx, xidSQL, []))[0]?.xid
+    const first = await xid()
+    if (first === (await xid())) return
+    warnOnce('enqueued and runEnqueued find no jobs outside a transaction: pass the open transaction that has them')
   }
 
   private async run(tx: Tx, { id, name, payload, key, headers, runAt }: EnqueuedJob): Promise<void> {

@@ -77,6 +77,17 @@ test('each unknown option gets one warning', async t => {
   assert.deepEqual(named, ['attempts', 'delay'])
 })
 
+test('a result that is not JSON gets a warning, and so does a test without a transaction', async t => {
+  const { mock } = t.mock.method(process, 'emitWarning', () => {})
+  const jobs = new Jetbox({ db })
+  const count = jobs.job('count', () => 1n)
+  await rolledBack(db, tx => jobs.enqueued(tx))
+  await rolledBack(db, tx => count.enqueue(tx, null).then(() => jobs.runEnqueued(tx)))
+  await jobs.enqueued(pool as never)
+  const warnings = mock.calls.map(call => call.arguments[0]).join('\n')
+  assert.match(warnings, /^job count: its result is not JSON.*\n.*outside a transaction.*$/)
+})
+
 test('an enqueue that nobody awaits is still part of its transaction', async () => {
   const [jobs, id] = [new Jetbox({ db }), randomUUID()]
   jobs.use({ enqueue: (_, next) => next() })
@@ -98,10 +109,12 @@ test('invalid input names its job, and enqueues nothing', async () => {
       [later.prepare(-1), /index 1 \(later\).*schema/],
       [any.prepare(1n), /index 1 \(any\).*BigInt/],
       [any.prepare(1, { runAt: new Date('soon') }), /index 1 \(any\).*Invalid time/],
+      [any.prepare(1, { runAt: 1 as never }), /index 1 \(any\): runAt must be a Date/],
       [any.prepare(1, { uniqueKey: 'u', wait: '5000' }), /index 1 \(any\).*not a duration/],
     ] as const) {
       await assert.rejects(jobs.enqueueMany(tx, [later.prepare(1), job]), message)
     }
+    await assert.rejects(any.enqueue({ order: 7 } as never, undefined), /first argument is a transaction/)
     assert.deepEqual(await jobs.enqueued(tx), [])
     await assert.rejects(
       jobs.enqueueMany(tx, [any.prepare(1), any.prepare(1, { id: 'order-7' })]),

@@ -10,6 +10,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypedDict
 
 from ._arguments import Parameters
+from ._daemon import logger
 from ._outcomes import Cancelled, Declined, Permanent
 from ._types import to_plain
 
@@ -127,11 +128,12 @@ class Definition:
         try:
             text = json.dumps(value, allow_nan=False, default=to_plain if self.parameters.typed else None)
         except Exception as error:  # a serializer of the application can raise anything, and a retry would not help
+            fix = "return a value that json.dumps accepts"
             if not self.next_step(result):
+                logger.warning("the result of the job %s is not JSON, so it is not stored: %s", self.name, fix)
                 return '{"unencodable":true}'
             raise Permanent(
-                "the handler has finished, but its result cannot be passed to the next job: "
-                "return a value that json.dumps accepts"
+                f"the handler has finished, but its result cannot be passed to the next job: {fix}"
             ) from error
         if len(text) + (len('{"jetbox.declined" : }') if isinstance(result, Declined) else 0) <= _MAX_RESULT:
             return text
