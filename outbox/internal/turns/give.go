@@ -56,7 +56,7 @@ func (g *Giver) Run(ctx context.Context) error {
 	pause := soon
 	g.subscribed = map[string]bool{}
 	var mended time.Time
-	var pattern, line *string
+	var position mendPosition
 	defer g.closeOwn(ctx)
 	for busy := false; ; {
 		release, err := g.connect(ctx, busy)
@@ -69,15 +69,7 @@ func (g *Giver) Run(ctx context.Context) error {
 		}
 		if err == nil && waiting && time.Since(mended) > mendEvery {
 			mended = time.Now()
-			if err = g.conn.QueryRow(ctx, lookAgainSQL, pattern, line).Scan(&pattern, &line); err == nil && atWork {
-				_, err = g.conn.Exec(ctx, endKnownSQL)
-			}
-			if err == nil {
-				_, err = g.conn.Exec(ctx, renewSQL)
-			}
-			if err == nil && atWork {
-				err = g.findSubscribed(ctx)
-			}
+			err = g.mend(ctx, &position, atWork)
 		}
 		if err == nil && atWork {
 			var ended bool
@@ -116,6 +108,24 @@ func (g *Giver) Run(ctx context.Context) error {
 		case <-time.After(pause):
 		}
 	}
+}
+
+// mendPosition is the line at which the next call of mend continues.
+type mendPosition struct{ pattern, line *string }
+
+// mend runs the checks that are too expensive for every pass.
+func (g *Giver) mend(ctx context.Context, at *mendPosition, atWork bool) error {
+	err := g.conn.QueryRow(ctx, lookAgainSQL, at.pattern, at.line).Scan(&at.pattern, &at.line)
+	if err == nil && atWork {
+		_, err = g.conn.Exec(ctx, endKnownSQL)
+	}
+	if err == nil {
+		_, err = g.conn.Exec(ctx, renewSQL)
+	}
+	if err == nil && atWork {
+		err = g.findSubscribed(ctx)
+	}
+	return err
 }
 
 // give calls jetbox.give_turns, and returns its results.
