@@ -101,7 +101,7 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	batches.HandOver(work, append(batches.Queue.Empty(), calls.Queue.Empty()...))
 	// Give the running transactions a moment to commit. Until then, their finished messages are neither in the inbox nor listed as
 	// running, so another worker would run them again.
-	_ = wait.Until(context.WithoutCancel(work), 2*successors.SlowBatch, func() (bool, error) { return batches.Queue.IsIdle(), nil })
+	_ = wait.Until(context.WithoutCancel(work), 2*successors.SlowBatch, func() (bool, error) { return batches.Queue.Running() == 0, nil })
 	w.closeSession(work, s, c)
 	return func() error {
 		defer c.Close()

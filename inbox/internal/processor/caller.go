@@ -36,11 +36,11 @@ type Caller struct {
 	*Processor
 	batches *queue.Queue // the queue of the processor that runs many messages in one transaction
 
-	checks, records group
-	answered        group // like records, but for calls that have already committed their own result
-	ahead           lookahead
-	unrecorded      chan struct{} // holds one token for each result that is waiting in records
-	active          sync.Map      // the IDs of the messages that are between their check and their COMMIT
+	records    group
+	answered   group // like records, but for calls that have already committed their own result
+	ahead      lookahead
+	unrecorded chan struct{} // holds one token for each result that is waiting in records
+	active     sync.Map      // the IDs of the messages that are between their check and their COMMIT
 }
 
 // NewCaller returns a Caller for n concurrent calls. The batches of p's queue must contain a single message.
@@ -111,11 +111,7 @@ func (c *Caller) mayStart(ctx context.Context, d *delivery.Delivery) bool {
 	}
 	var err error
 	if !c.ahead.apply(d) {
-		err = c.checks.do(d, true, func(ds []*delivery.Delivery) error {
-			ctx, done := c.Postgres.Interruptible(ctx)
-			defer done()
-			return transact.Load(ctx, c.Postgres.Pool, c.Inbox, ds)
-		})
+		err = c.check(ctx, d)
 	}
 	if err != nil || c.finishIfAnswered(ctx, d) != nil {
 		return false

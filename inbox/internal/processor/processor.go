@@ -25,7 +25,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// Processor runs the batches of one queue. Run may be called concurrently. All fields are required.
+// Processor runs the batches of one queue. Run may be called concurrently. All exported fields are required.
 type Processor struct {
 	Queue      *queue.Queue
 	Outside    *queue.Queue // receives the messages whose handlers run outside of a transaction; if nil, this Processor runs them
@@ -48,6 +48,8 @@ type Processor struct {
 	BeforeBatch func(context.Context) error
 	// AfterFailure is called for each delivery that has failed or was deferred, after the COMMIT.
 	AfterFailure func(context.Context, *delivery.Delivery)
+
+	checks group
 }
 
 // Broker receives the outcome of each message. It may ignore repeated calls for the same delivery.

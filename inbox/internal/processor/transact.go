@@ -33,7 +33,7 @@ func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*deli
 	var overhead time.Duration
 	err = p.Postgres.Insist(p.Open, func() error {
 		beginning := time.Now()
-		t, err = p.Postgres.Begin(ctx, p.Inbox, p.Calls, mode, ds)
+		t, err = p.Postgres.Begin(ctx, p.Inbox, p.Calls, mode, ds, p.checkTogether(ctx, mode, ds))
 		overhead = time.Since(beginning)
 		return verdict.AsOutage(err)
 	})

@@ -213,11 +213,11 @@ func (q *Queue) SetPaused(paused bool) {
 	q.begin()
 }
 
-// IsIdle reports whether no batch is running.
-func (q *Queue) IsIdle() bool {
+// Running returns the number of batches that are running.
+func (q *Queue) Running() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.unfinished == 0
+	return q.unfinished
 }
 
 // begin dispatches batches as long as a processor is idle and a batch is due.

@@ -14,27 +14,24 @@ import (
 
 // Load queues the queries for the History of each delivery: its inbox state, whether it has to wait, whether it still has its turn,
 // and whether successors are waiting. The histories are complete once b's results have been read.
-func (s Store) Load(b *pgx.Batch, ds []*delivery.Delivery) { s.LoadFor(b, ds, nil) }
-
-// LoadFor is like Load. If cause is not nil, it also records that message as the cause of all messages that the transaction enqueues.
-func (s Store) LoadFor(b *pgx.Batch, ds []*delivery.Delivery, cause *delivery.Delivery) {
+func (s Store) Load(b *pgx.Batch, ds []*delivery.Delivery) {
 	l := s.newLoad(ds)
 	l.takeTurns(b)
 	l.dropEarlierTurns(b)
 	l.findHandlers(b)
 	l.calling = delivery.Those(ds, (*delivery.Delivery).RunsOutside)
-	l.read(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly }), cause)
+	l.read(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly }))
 }
 
 // Peek is like Load, but does not take any turns. It is for messages that are prefetched from Postgres and so have no turn of their own,
 // and for messages that are not about to start.
-func (s Store) Peek(b *pgx.Batch, ds []*delivery.Delivery) { s.newLoad(ds).read(b, nil, nil) }
+func (s Store) Peek(b *pgx.Batch, ds []*delivery.Delivery) { s.newLoad(ds).read(b, nil) }
 
 // LoadAhead is like Load, but takes copies of deliveries that have no turn and whose external calls will start soon.
 func (s Store) LoadAhead(b *pgx.Batch, copies []*delivery.Delivery) {
 	l := s.newLoad(copies)
 	l.calling = copies
-	l.read(b, copies, nil)
+	l.read(b, copies)
 }
 
 // IsPlain reports whether the statements that Load needs for ds are independent of the transaction's settings.
@@ -108,25 +105,21 @@ func (l *load) dropEarlierTurns(b *pgx.Batch) {
 }
 
 const loadSQL = `
-SELECT id, kind, attempt, error, cursor, failing_for, failure_span, pattern, key, version, work_queues FROM jetbox.load_messages($1, $2, NULL, $3, $4, NULL, $5)`
+SELECT id, kind, attempt, error, cursor, failing_for, failure_span, pattern, key, version, work_queues FROM jetbox.load_messages($1, $2, NULL, $3, $4, NULL, NULL)`
 
-// loadCallsSQL is loadSQL for external calls that are about to start. It first claims the calls in $6, and also reads the database's
-// lineage. The condition on $6 is a subquery, because Postgres would otherwise plan the statement again for every execution.
+// loadCallsSQL is loadSQL for external calls that are about to start. It first claims the calls in $5, and also reads the database's
+// lineage. The condition on $5 is a subquery, because Postgres would otherwise plan the statement again for every execution.
 const loadCallsSQL = `
 SELECT id, 'running', 0, '', '', interval '0', interval '0', '', '', 0::bigint, NULL::text[]
-FROM (SELECT * FROM jetbox.open_answers($6) UNION ALL SELECT * FROM jetbox.claim_retries($1, $6, $7)) AS taken (id) WHERE (SELECT $6 <> '{}')
+FROM (SELECT * FROM jetbox.open_answers($5) UNION ALL SELECT * FROM jetbox.claim_retries($1, $5, $6)) AS taken (id) WHERE (SELECT $5 <> '{}')
 UNION ALL` + loadSQL + `
 UNION ALL SELECT NULL, 'lineage', 0, '', '', '0', '0', '', lineage, 0, NULL FROM jetbox.answer_lineage() AS lineage WHERE lineage IS NOT NULL`
 
 // read queues the last query of a Load, and then decides the state of each delivery. early lists the deliveries that may have arrived
 // too early, as they do after a NATS failover or when their consumer has been replaced.
-func (l *load) read(b *pgx.Batch, early []*delivery.Delivery, cause *delivery.Delivery) {
+func (l *load) read(b *pgx.Batch, early []*delivery.Delivery) {
 	l.findRetryRequests(b)
-	var causeID pgtype.UUID
-	if cause != nil {
-		causeID = cause.ID()
-	}
-	sql, args := loadSQL, []any{l.Consumer, delivery.IDs(l.ds), delivery.IDs(early), longRetry, causeID}
+	sql, args := loadSQL, []any{l.Consumer, delivery.IDs(l.ds), delivery.IDs(early), longRetry}
 	if len(l.calling) > 0 {
 		claims := delivery.Those(l.calling, needsClaim)
 		sql, args = loadCallsSQL, append(args, delivery.IDs(claims), copies(claims))

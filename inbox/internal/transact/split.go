@@ -34,7 +34,7 @@ func (t *Transaction) Split(ctx context.Context, inbox store.Store, commit func(
 	}
 	if err == nil {
 		committed, t.Finished, t.failed, t.hasEffects = t.Finished, nil, nil, false
-		err = t.begin(ctx, inbox, []*delivery.Delivery{new(*c.goMessage)}) // only to lock its turn again, so the copy's state is not needed
+		err = t.begin(ctx, inbox, []*delivery.Delivery{new(*c.goMessage)}, false) // only to lock its turn again, so the copy's state is not needed
 	}
 	if err != nil {
 		t.splitErr = err

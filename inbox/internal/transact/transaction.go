@@ -76,19 +76,22 @@ WHERE pg_catalog.current_setting(name)::interval BETWEEN '1 ms' AND '1 min'`
 
 // guardSQL makes Postgres end a transaction, and release its locks, if the worker is killed during a statement, or is frozen or
 // disconnected between statements. It does not override settings that are already configured for the database.
-// Not every platform can check a client's connection. The last column is the statement_timeout in seconds.
+// Not every platform can check a client's connection. $2, unless it is empty, becomes the cause of the messages that the transaction
+// enqueues. The last column is the statement_timeout in seconds.
 const guardSQL = `
 SELECT CASE pg_catalog.current_setting('idle_in_transaction_session_timeout') WHEN '0'
 		THEN pg_catalog.set_config('idle_in_transaction_session_timeout', $1, true) END,
 	CASE WHEN pg_catalog.current_setting('client_connection_check_interval') = '0' AND pg_catalog.version() LIKE '%linux%'
 		THEN pg_catalog.set_config('client_connection_check_interval', '2000', true) END,
+	CASE WHEN $2 <> '' THEN pg_catalog.set_config('jetbox.message', $2, true) END,
 	pg_catalog.date_part('epoch', pg_catalog.current_setting('statement_timeout')::interval)`
 
 // idleMargin is added to the longest handler timeout to get a transaction's idle timeout.
 const idleMargin = 30 * time.Second
 
-// Begin starts a transaction for ds, and loads their inbox state in the same round trip.
-func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Calls, mode Mode, ds []*delivery.Delivery) (*Transaction, error) {
+// Begin starts a transaction for ds, and loads their inbox state in the same round trip. It keeps the state that ds already have if it
+// gets a connection before validUntil.
+func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Calls, mode Mode, ds []*delivery.Delivery, validUntil time.Time) (*Transaction, error) {
 	ctx, done := p.Interruptible(ctx)
 	defer done()
 	i := slices.IndexFunc(ds, (*delivery.Delivery).MayRunInTransaction)
@@ -98,7 +101,7 @@ func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Cal
 			return nil, fmt.Errorf("connect to Postgres: %w", err)
 		}
 		t := &Transaction{Mode: mode, postgres: p, conn: conn, calls: calls, shared: len(ds) > 1, fresh: true}
-		if err := t.begin(ctx, inbox, ds); err != nil {
+		if err := t.begin(ctx, inbox, ds, time.Now().Before(validUntil)); err != nil {
 			conn.Release() // Release closes a connection that is still in a transaction
 			return nil, err
 		}
@@ -116,30 +119,32 @@ func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Cal
 	}
 }
 
-// begin sends BEGIN and the queries for the inbox state of ds on t's connection.
-func (t *Transaction) begin(ctx context.Context, inbox store.Store, ds []*delivery.Delivery) error {
+// begin sends BEGIN on t's connection, followed by the queries for the inbox state of ds unless that is already loaded.
+func (t *Transaction) begin(ctx context.Context, inbox store.Store, ds []*delivery.Delivery, loaded bool) error {
 	conn := t.conn
 	teachUUID(conn.Conn())
 	var b pgx.Batch
 	b.BeginTx(database.BeginShared)
 	rememberRole(&b, conn.Conn().PgConn())
 	database.FindBackend(&b, conn.Conn().PgConn(), &t.backend)
+	var cause string
+	if len(ds) == 1 && !ds[0].HasTurn() { // such a message has no successors, so no other handler will run in this transaction
+		cause = ds[0].Env.ID.String()
+	}
 	var seconds float64
-	b.Queue(guardSQL, strconv.FormatInt(min(t.postgres.LongestCall.Milliseconds()+idleMargin.Milliseconds(), math.MaxInt32), 10)).
-		QueryRow(func(row pgx.Row) error { return row.Scan(nil, nil, &seconds) })
+	b.Queue(guardSQL, strconv.FormatInt(min(t.postgres.LongestCall.Milliseconds()+idleMargin.Milliseconds(), math.MaxInt32), 10), cause).
+		QueryRow(func(row pgx.Row) error { return row.Scan(nil, nil, nil, &seconds) })
 	if len(ds) == 1 && ds[0].Whole != nil {
 		b.Queue(allowIdleSQL)
 	}
-	var only *delivery.Delivery
-	if len(ds) == 1 && !ds[0].HasTurn() { // such a message has no successors, so no other handler will run in this transaction
-		only = ds[0]
-	}
 	var lockedRows bool
-	if store.IsPlain(ds) {
-		inbox.LoadFor(&b, ds, only)
-	} else {
+	switch {
+	case loaded:
+	case store.IsPlain(ds):
+		inbox.Load(&b, ds)
+	default:
 		b.Queue(database.OursSQL)
-		inbox.LoadFor(&b, ds, only)
+		inbox.Load(&b, ds)
 		b.Queue(database.TheirsSQL)
 		if len(ds) > 1 {
 			b.Queue(`SELECT pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL`).QueryRow(func(row pgx.Row) error { return row.Scan(&lockedRows) })
