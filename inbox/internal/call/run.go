@@ -96,7 +96,6 @@ func (c *Calls) run(work, open context.Context, conn *pgconn.PgConn, tx pgx.Tx, 
 	failed := errGoexit // keeps this value if invoke never returns
 	returned := make(chan struct{})
 	go func() {
-		growStack(0)
 		defer close(returned)
 		results, failed = call.invoke(ctx, tx, after)
 	}()
@@ -114,14 +113,6 @@ func (c *Calls) run(work, open context.Context, conn *pgconn.PgConn, tx pgx.Tx, 
 		failed = fmt.Errorf("%w after %v%s: %w", verdict.ErrTimeout, limits.Timeout, which, failed)
 	}
 	return call, results, failed
-}
-
-// growStack enlarges a new goroutine's stack while it is empty. Otherwise it would be copied, frame by frame, in the JSON decoder.
-//
-//go:noinline
-func growStack(i int) byte {
-	var frame [5 << 10]byte
-	return frame[i]
 }
 
 // invoke runs the handler and the hook, and returns the results in the form in which they are stored.
