@@ -133,11 +133,11 @@ func buildRelease(t *testing.T, release string) string {
 	if exec.CommandContext(t.Context(), "git", "cat-file", "-e", release+"^{commit}").Run() != nil {
 		t.Skipf("this clone has no commit %s, so its daemons cannot run: clone jetbox whole", release)
 	}
-	dir := t.TempDir()
-	run(t, ".", "git", "clone", "--quiet", "--shared", "--no-checkout", module(t), dir)
-	run(t, dir, "git", "checkout", "--quiet", release)
-	run(t, dir, "go", "build", "-ldflags=-s -w", "-o", "bin/", "./cmd/jetbox")
-	return filepath.Join(dir, "bin", "jetbox")
+	return testenv.Cached(t, "jetbox-"+release, "jetbox", func(dir string) {
+		run(t, ".", "git", "clone", "--quiet", "--shared", "--no-checkout", module(t), dir)
+		run(t, dir, "git", "checkout", "--quiet", release)
+		run(t, dir, "go", "build", "-ldflags=-s -w", "./cmd/jetbox")
+	})
 }
 
 // end stops p as a deployment does. Postgres must have refused it nothing.

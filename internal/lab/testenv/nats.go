@@ -251,29 +251,17 @@ func (s *NATSServer) Run(version string) {
 // CI.
 func NATSBinary(t testing.TB, version string) string {
 	t.Helper()
-	cache, err := os.UserCacheDir()
-	require(t, "cache", err)
-	dir := filepath.Join(cache, "jetbox", "nats-server-"+version)
-	program := filepath.Join(dir, "nats-server")
-	if _, err := os.Stat(program); err == nil {
-		return program
-	}
-	require(t, "cache", os.MkdirAll(dir, 0o755))
-	// Build in a separate directory, because another test may be building the same binary. The last one to finish wins.
-	build, err := os.MkdirTemp(dir, "build")
-	require(t, "cache", err)
-	defer func() { _ = os.RemoveAll(build) }() // leftovers are harmless, because they are in a temporary directory
-	install := exec.CommandContext(t.Context(), "go", "install", "github.com/nats-io/nats-server/v2@"+version)
-	install.Dir, install.Env = build, append(os.Environ(), "GOBIN="+build)
-	if out, err := install.CombinedOutput(); err != nil {
-		text := fmt.Sprintf("testenv: NATS %s cannot be built: %v\n%s", version, err, out)
-		if os.Getenv("CI") != "" {
-			t.Fatal(text)
+	return Cached(t, "nats-server-"+version, "nats-server", func(dir string) {
+		install := exec.CommandContext(t.Context(), "go", "install", "github.com/nats-io/nats-server/v2@"+version)
+		install.Dir, install.Env = dir, append(os.Environ(), "GOBIN="+dir)
+		if out, err := install.CombinedOutput(); err != nil {
+			text := fmt.Sprintf("testenv: NATS %s cannot be built: %v\n%s", version, err, out)
+			if os.Getenv("CI") != "" {
+				t.Fatal(text)
+			}
+			t.Skip(text)
 		}
-		t.Skip(text)
-	}
-	require(t, "cache", os.Rename(filepath.Join(build, "nats-server"), program))
-	return program
+	})
 }
 
 // Await waits until JetStream responds, which in a cluster requires a leader.

@@ -140,6 +140,25 @@ func runNATS(ctx context.Context) (testcontainers.Container, string, error) {
 	return c, url, err
 }
 
+// Cached returns the path of a released program in the user's cache. If it is missing, build must create the file name in dir.
+func Cached(t testing.TB, release, name string, build func(dir string)) string {
+	t.Helper()
+	cache, err := os.UserCacheDir()
+	require(t, "cache", err)
+	program := filepath.Join(cache, "jetbox", release, name)
+	if _, err := os.Stat(program); err == nil {
+		return program
+	}
+	require(t, "cache", os.MkdirAll(filepath.Dir(program), 0o755))
+	// Build in a separate directory, because another test may be building the same binary. The last one to finish wins.
+	dir, err := os.MkdirTemp(filepath.Dir(program), "build")
+	require(t, "cache", err)
+	defer func() { _ = os.RemoveAll(dir) }() // leftovers are harmless
+	build(dir)
+	require(t, "cache", os.Rename(filepath.Join(dir, name), program))
+	return program
+}
+
 // Jetbox returns the path of a jetbox binary. The binary is built on first use.
 func Jetbox(t testing.TB) string {
 	t.Helper()
@@ -160,7 +179,7 @@ func buildJetbox(ctx context.Context) (path string, err error) {
 		return "", err
 	}
 	path = filepath.Join(dir, "jetbox")
-	build := exec.CommandContext(ctx, "go", "build", "-o", path, "./cmd/jetbox")
+	build := exec.CommandContext(ctx, "go", "build", "-ldflags=-s -w", "-o", path, "./cmd/jetbox")
 	build.Dir = source
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("go build: %w\n%s", err, out)
