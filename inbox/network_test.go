@@ -47,6 +47,9 @@ func newNetwork(t testing.TB, db *pgxpool.Pool) (*network, *pgxpool.Pool) {
 		}
 		n.mu.Lock()
 		defer n.mu.Unlock()
+		if n.down.Load() { // the network was cut while dialing
+			return nil, errors.Join(errCut, conn.Close())
+		}
 		n.conns[conn] = struct{}{}
 		return &tap{Conn: conn, n: n}, nil
 	}
