@@ -20,26 +20,37 @@ GOTEST := go tool gotestsum --format pkgname-and-test-fails
 # Test binaries link faster without debug information, which stack traces do not need. make lint runs go vet.
 TESTFLAGS := -count=1 -vet=off -ldflags='-s -w'
 
-# The tests of whole systems run one package at a time, because they would starve the other tests of CPU time.
-SYSTEMS = ./internal/admin/endings ./integration
-# The tests spend most of their time waiting, so several packages and tests run concurrently, starting with the slowest packages.
-ALL = $(shell go list ./cmd/jetbox ./outbox ./inbox ./... | grep -v -e /integration -e /endings)
+# The tests spend much of their time waiting, so several packages and tests run concurrently, starting with the slowest packages.
+# The tests of whole systems run one package at a time, because they would starve the others of CPU time.
+ALL = $(shell go list ./cmd/jetbox ./outbox ./inbox ./internal/admin/dashboard ./... | grep -v -e /integration -e /endings)
 # Packages with long property tests are not run with the race detector, because it would slow them down tenfold.
 CORE = $(shell go list ./outbox ./inbox/... ./outbox/... ./internal/... | grep -v -E '/internal/(lab/|admin/|localenv|cron|streams|verdict|partitions)')
 # The quick tests leave out the internal packages that need servers, because the tests of the public packages cover their features.
 SLOW = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '$$1 ~ "/internal/" && /testenv/ { print $$1 }')
 
-test: ## run the quick tests against real servers (about four minutes on two cores)
-	@$(GOTEST) --hide-summary=skipped --packages="$(filter-out $(SLOW),$(ALL))" -- $(TESTFLAGS) -short -timeout 15m -p 3 -parallel 4
+# skipped lists the field $(1), which is Package or Test, of each test that make test has skipped in whole or in part.
+QUICK_LOG := bin/quick-tests.json
+skipped = $(shell grep '"Action":"skip".*"Test"' $(QUICK_LOG) | sed -E 's/.*"$(1)":"([^"]*).*/\1/; /^Test/s,/.*,,' | sort -u)
 
-.PHONY: test-slow
-test-slow: ## run all tests, with the race detector for the relay and the worker (about an hour on two cores)
-	@$(GOTEST) --packages="$(filter-out $(CORE),$(ALL))" -- $(TESTFLAGS) -timeout 35m -p 4
-	@$(GOTEST) --packages="$(CORE)" -- $(TESTFLAGS) -timeout 35m -p 3 -race
-	$(GOTEST) --packages="$(SYSTEMS)" -- $(TESTFLAGS) -timeout 55m -p 1 -parallel 4
+test: ## run the quick tests against real servers (about four minutes on two cores)
+	@$(GOTEST) --jsonfile $(QUICK_LOG) --hide-summary=skipped --packages="$(filter-out $(SLOW),$(ALL))" -- $(TESTFLAGS) -short -timeout 15m -p 3 -parallel 4
+
+.PHONY: test-slow test-rest test-race test-systems
+test-slow: test-rest test-race test-systems ## run all tests, with the race detector for the relay and the worker (about 40 minutes)
+
+test-rest: test
+	@$(GOTEST) --packages="$(filter $(call skipped,Package),$(filter-out $(CORE),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 2 -parallel 4 \
+		-run "^($$(echo $(call skipped,Test) | tr ' ' '|'))$$"
+	@$(GOTEST) --packages="$(filter $(SLOW),$(filter-out $(CORE),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3
+
+test-race:
+	@$(GOTEST) --packages="$(CORE)" -- $(TESTFLAGS) -timeout 35m -p 2 -parallel 3 -race
+
+test-systems:
+	$(GOTEST) --packages='./internal/admin/endings ./integration' -- $(TESTFLAGS) -timeout 55m -p 1 -parallel 4
 	$(GOTEST) --packages=./integration/differential -- $(TESTFLAGS) -timeout 35m -parallel 2 # each test runs several scenarios at once
-	cd deploy/check && go test -count=1 .
-	cd examples && go test -count=1 ./...
+	cd deploy/check && go test $(TESTFLAGS) .
+	cd examples && go test $(TESTFLAGS) ./...
 
 .PHONY: test-nemesis
 test-nemesis: ## test each fault on its own, random faults, and injected bugs (about 20 minutes)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -76,12 +77,9 @@ func TestModel_HistoriesObeyTheRules(t *testing.T) {
 func TestModel_RareCombinationsObeyTheRules(t *testing.T) {
 	testenv.Slow(t)
 	binary := binaryUnderTest(t)
-	for name, text := range modelScripts {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			judge(t, binary, parseScript(text))
-		})
-	}
+	concurrently(slices.Sorted(maps.Keys(modelScripts)), func(name string) {
+		t.Run(name, func(t *testing.T) { judge(t, binary, parseScript(modelScripts[name])) })
+	})
 }
 
 // A batch handler's jobs share their transaction on purpose, which a handler for single jobs must never observe.
