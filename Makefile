@@ -28,7 +28,7 @@ CORE = $(shell go list ./outbox ./inbox/... ./outbox/... ./internal/... | grep -
 # The quick tests leave out the internal packages that need servers, because the tests of the public packages cover their features.
 SLOW = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '$$1 ~ "/internal/" && /testenv/ { print $$1 }')
 
-# skipped lists the field $(1), which is Package or Test, of each test that make test has skipped in whole or in part.
+# $(call skipped,Test) lists the tests that make test skipped, fully or partly. $(call skipped,Package) lists their packages.
 QUICK_LOG := bin/quick-tests.json
 skipped = $(shell grep '"Action":"skip".*"Test"' $(QUICK_LOG) | sed -E 's/.*"$(1)":"([^"]*).*/\1/; /^Test/s,/.*,,' | sort -u)
 

@@ -59,7 +59,7 @@ func TestOwnTransaction_StartsNoDuplicateOrPausedJobWhileChecksAreShared(t *test
 
 	id := e.publish("n", "")
 	settle("a new job")
-	e.wantCount(1, "effects that know their job", `SELECT count(*) FROM effect WHERE note = message_id::text`)
+	e.wantCount(1, "effects that recorded their job's ID", `SELECT count(*) FROM effect WHERE note = message_id::text`)
 	e.publish("n", "", replayed(id, 1))
 	settle("its duplicate")
 	pauseAfterCheck.Store(true)

@@ -98,8 +98,8 @@ func TestWorker_DoesNotBlameMessagesForAnOutage(t *testing.T) {
 	for range 11 {
 		e.publish("n", "good")
 	}
-	// The outage begins in the first call, before any message is acknowledged. A worker that still held a second copy of an acknowledged
-	// message would reconnect, and then receive nothing until Postgres is back.
+	// The outage begins in the first call, before any message is acknowledged. Otherwise the worker might still hold a duplicate of an
+	// acknowledged message. It would then reconnect and receive nothing until Postgres recovered.
 	cut := sync.OnceFunc(n.cut)
 	e.startOn(db, e.dial, cfg, inbox.HandleTx(e.subject("n"), func(ctx context.Context, tx pgx.Tx, m inbox.Message[[]byte]) (none, error) {
 		cut()

@@ -71,7 +71,7 @@ func (d *deployment) endsJobsAsTheirHandlersSay() {
 	ids["wait"] = d.send("act", `{"action": "wait", "n": 5}`) // only now, because it may occupy the only slot of its queue
 	d.await("40 waiting", `SELECT percent || ' ' || note FROM jetbox.at_work WHERE message_id = $1`, ids["wait"])
 	d.cli("cancel", ids["wait"])
-	for _, line := range []string{"stopped: " + ids["wait"], "hook: " + ids["raise"] + " nothing is left", "is not JSON, so it is not stored"} {
+	for _, line := range []string{"stopped: " + ids["wait"], "hook: " + ids["raise"] + " nothing is left", "cannot be serialized, so it is not stored"} {
 		testenv.Eventually(d.t, "the worker to print "+line, func() bool { return d.logged(worker, line) > 0 })
 	}
 	for job, texts := range map[string][]string{

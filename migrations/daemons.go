@@ -29,5 +29,5 @@ func refuseOldDaemons(ctx context.Context, db database.DB) error {
 		return nil
 	}
 	return fmt.Errorf("%w: nothing was migrated, because daemons of an older release are running (%s), and they cannot work with the new schema. "+
-		"Stop them and migrate again; the application can keep inserting jobs meanwhile", ErrVersion, daemons)
+		"Stop them and migrate again; the application can keep enqueuing jobs in the meantime", ErrVersion, daemons)
 }

@@ -55,7 +55,7 @@ func (u *upkeep) duties() []*duty {
 		{name: "undo the changes of stopped programs", every: lookEvery, atRest: time.Minute, do: u.settings.reclaim, last: began},
 		{name: "check the streams", every: time.Minute, do: u.eachStream(u.checkStream), last: began},
 		{name: "enable batch publishing", every: time.Minute, do: u.eachStream(u.allowBatches), last: began.Add(lookEvery - time.Minute)},
-		{name: "check for lost jobs", every: lookEvery, atRest: time.Minute, do: u.lookForLosses, last: began},
+		{name: "check for lost messages", every: lookEvery, atRest: time.Minute, do: u.lookForLosses, last: began},
 		{name: "record expired jobs", every: lookEvery, atRest: time.Minute, do: u.eachStream(u.endDropped), last: began},
 		{name: "look for subjects without a handler", every: lookEvery, atRest: time.Minute, do: u.eachStream(u.noteUnhandled), last: began},
 		{name: "release the limits of paused queues", every: lookEvery, atRest: time.Minute, do: (&turns.PausedQueues{Conn: u.conn}).Release, last: began},

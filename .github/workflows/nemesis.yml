@@ -22,6 +22,6 @@ jobs:
       - run: apt-get update -qq && apt-get install -y -qq --no-install-recommends postgresql libfaketime
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: make test-nemesis
-      - name: thirty new seeds of the model test
+      - name: run the model test with 30 new seeds
         if: ${{ !cancelled() }}
         run: go test -timeout 45m ./integration/differential -run TestModel_HistoriesObeyTheRules -seed "${GITHUB_RUN_NUMBER}00" -seeds 30 -shrink 0

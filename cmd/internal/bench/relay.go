@@ -41,7 +41,7 @@ type RelayResult struct {
 
 func (r RelayResult) String() string {
 	return fmt.Sprintf("relay: %s jobs/s, %.2f × a bare publisher's %s (rounds %s); %.2f B of WAL and %.1f µs of relay CPU per "+
-		"message; %d dead tuples; route %s; %s × %d B",
+		"job; %d dead tuples; route %s; %s × %d B",
 		count(r.Rate), r.Ratio, count(r.LimitRate), list(r.Ratios),
 		r.WALBytes, r.CPU, r.DeadTuples, r.Route, count(float64(r.Messages)), r.Size)
 }

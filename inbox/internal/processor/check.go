@@ -11,7 +11,7 @@ import (
 // minSharers is how many batches must be running before a shared check is worth its extra round trip.
 const minSharers = 4
 
-// check loads the history of d, in one statement with the other messages that are about to start.
+// check loads the history of d and of the other jobs that are about to start, using a single statement.
 func (p *Processor) check(ctx context.Context, d *delivery.Delivery) error {
 	return p.checks.do(d, true, func(ds []*delivery.Delivery) error {
 		ctx, done := p.Postgres.Interruptible(ctx)
@@ -20,8 +20,8 @@ func (p *Processor) check(ctx context.Context, d *delivery.Delivery) error {
 	})
 }
 
-// checkTogether lets a message that needs its own transaction share its check with others. If the message is ready for its first attempt,
-// the result is the time until which its transaction can rely on that. In all other cases, including an error, the result is zero, and the
+// checkTogether includes a job that needs its own transaction in a shared inbox check. If the job is ready for its first attempt,
+// checkTogether returns the time at which the check expires. Otherwise, or if the check fails, it returns the zero time, and the
 // transaction loads the history itself. Either way, the inbox's primary key prevents a second commit.
 func (p *Processor) checkTogether(ctx context.Context, mode transact.Mode, ds []*delivery.Delivery) (validUntil time.Time) {
 	d, began := ds[0], time.Now()

@@ -76,8 +76,8 @@ WHERE pg_catalog.current_setting(name)::interval BETWEEN '1 ms' AND '1 min'`
 
 // guardSQL makes Postgres end a transaction, and release its locks, if the worker is killed during a statement, or is frozen or
 // disconnected between statements. It does not override settings that are already configured for the database.
-// Not every platform can check a client's connection. $2, unless it is empty, becomes the cause of the messages that the transaction
-// enqueues. The last column is the statement_timeout in seconds.
+// Not every platform can check a client's connection. If $2 is not empty, it is the ID of the job to record as the cause of any jobs
+// that the transaction enqueues. The last column is the statement_timeout in seconds.
 const guardSQL = `
 SELECT CASE pg_catalog.current_setting('idle_in_transaction_session_timeout') WHEN '0'
 		THEN pg_catalog.set_config('idle_in_transaction_session_timeout', $1, true) END,
@@ -89,8 +89,8 @@ SELECT CASE pg_catalog.current_setting('idle_in_transaction_session_timeout') WH
 // idleMargin is added to the longest handler timeout to get a transaction's idle timeout.
 const idleMargin = 30 * time.Second
 
-// Begin starts a transaction for ds, and loads their inbox state in the same round trip. It keeps the state that ds already have if it
-// gets a connection before validUntil.
+// Begin starts a transaction for ds, and loads their inbox state in the same round trip. If it acquires a connection before
+// validUntil, it reuses the previously loaded state instead.
 func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Calls, mode Mode, ds []*delivery.Delivery, validUntil time.Time) (*Transaction, error) {
 	ctx, done := p.Interruptible(ctx)
 	defer done()
@@ -119,7 +119,7 @@ func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Cal
 	}
 }
 
-// begin sends BEGIN on t's connection, followed by the queries for the inbox state of ds unless that is already loaded.
+// begin sends BEGIN on t's connection, followed by the queries for the inbox state of ds unless the state has already been loaded.
 func (t *Transaction) begin(ctx context.Context, inbox store.Store, ds []*delivery.Delivery, loaded bool) error {
 	conn := t.conn
 	teachUUID(conn.Conn())

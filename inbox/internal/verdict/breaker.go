@@ -119,7 +119,7 @@ func (b *breaker) trip(err error) {
 	}
 	what := "the handler is busy, so its jobs are being deferred"
 	if b.scope == oneKey {
-		what = "the handler is busy for one key, so the jobs of that key are being deferred"
+		what = "the handler is busy for one key, so jobs with that key are being deferred"
 	} else if e.alike {
 		what = "the handler is failing with the same error for all jobs, so they are being deferred: processing resumes automatically once the handler is fixed"
 	}

@@ -41,7 +41,7 @@ type Redrive struct {
 	Reason   string     `json:"reason,omitempty" doc:"Selects dead letters whose reason contains this text"`
 	Before   *time.Time `json:"before,omitempty" doc:"Selects only dead letters created before this time. Copy it from the first response into all later requests, or jobs that fail again will be redriven endlessly"`
 	// SkipFollowed exists because a redrive does not undo the effects of an on_dead message, such as a refund.
-	SkipFollowed bool `json:"skip_followed,omitempty" doc:"Skips dead letters whose on_dead job has been sent"`
+	SkipFollowed bool `json:"skip_followed,omitempty" doc:"Skips dead letters whose on_dead job has been enqueued"`
 	Limit        int  `json:"limit,omitempty" minimum:"1" maximum:"500" doc:"The maximum number of dead letters to redrive in this request. The default is 100"`
 	// Except lets a client skip dead letters that were refused. Otherwise a full batch of them would block all newer dead
 	// letters.
@@ -185,7 +185,7 @@ func parseRedrive(body []byte) (Redrive, error) {
 		return r, badJSON("/limit", "must be between 1 and 500")
 	}
 	if len(r.Except) > 1000 {
-		return r, badJSON("/except", "must list at most 1000 jobs")
+		return r, badJSON("/except", "must list at most 1000 job IDs")
 	}
 	return r, nil
 }

@@ -4,7 +4,7 @@ import "github.com/jetboxhq/jetbox/internal/database"
 
 var schemaLooks = []look{
 	{"the outbox's sequence", `
-SELECT 'error', 'sequence_cache', format('jetbox.outbox_id_seq was altered (cache %s): jobs of one key can be published out of order', seqcache),
+SELECT 'error', 'sequence_cache', format('jetbox.outbox_id_seq was altered (cache %s): jobs with the same key can be published out of order', seqcache),
 	'ALTER SEQUENCE jetbox.outbox_id_seq INCREMENT 1 CACHE 1 NO CYCLE'
 FROM pg_sequence WHERE seqrelid = 'jetbox.outbox_id_seq'::regclass AND (seqcache <> 1 OR seqincrement <> 1 OR seqcycle)`},
 

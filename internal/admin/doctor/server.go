@@ -69,7 +69,7 @@ SELECT 'warning', 'hidden_transactions',
 WHERE NOT pg_has_role(current_user, 'pg_read_all_stats', 'USAGE')
 UNION ALL
 SELECT 'warning', 'old_transaction',
-	format('%s has been open for %s s: it blocks vacuum and can block migrations, and any jobs that it has sent are not published yet', who, round(extract(epoch FROM now() - since))),
+	format('%s has been open for %s s: it blocks vacuum and can block migrations, and any jobs that it has enqueued have not been published yet', who, round(extract(epoch FROM now() - since))),
 	'commit it, or run ' || fix
 FROM (
 	SELECT format('transaction of %s, pid %s,', coalesce(usename, '?'), pid), xact_start, format('SELECT pg_terminate_backend(%s)', pid)

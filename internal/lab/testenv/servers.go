@@ -140,7 +140,8 @@ func runNATS(ctx context.Context) (testcontainers.Container, string, error) {
 	return c, url, err
 }
 
-// Cached returns the path of a released program in the user's cache. If it is missing, build must create the file name in dir.
+// Cached returns the path of a release's binary in the user's cache directory. If the binary is missing, Cached calls build, which
+// must write it to dir/name.
 func Cached(t testing.TB, release, name string, build func(dir string)) string {
 	t.Helper()
 	cache, err := os.UserCacheDir()

@@ -86,7 +86,7 @@ func (o *Owner) Arrange(ctx context.Context, conn *pgx.Conn, connected bool) err
 		if err := streams.KeepSubjects(ctx, o.JS, cfg, nil); err != nil {
 			return fmt.Errorf("release the subjects of a stream that was removed from jetbox.yaml: %w", err)
 		}
-		o.Log.LogAttrs(ctx, slog.LevelInfo, "this stream was removed from jetbox.yaml, so its jobs are moving to the streams "+
+		o.Log.LogAttrs(ctx, slog.LevelInfo, "this stream was removed from jetbox.yaml, so its messages are moving to the streams "+
 			"that now have their subjects",
 			slog.String("stream", cfg.Name))
 	}

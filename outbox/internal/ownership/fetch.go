@@ -34,7 +34,7 @@ func (o *Owner) Fetch(ctx context.Context, led *ledger.Ledger, s *declared.Strea
 		copied = copied || n > 0
 		if err != nil && ctx.Err() == nil {
 			s.Incomplete.Store(true)
-			o.Log.LogAttrs(ctx, slog.LevelWarn, "could not move jobs from the stream that previously had their subject, will retry",
+			o.Log.LogAttrs(ctx, slog.LevelWarn, "could not move messages from the stream that previously had their subject, will retry",
 				slog.String("from", name), slog.String("to", s.Config.Name), slog.Any("error", err))
 		}
 	}

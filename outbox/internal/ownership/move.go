@@ -55,15 +55,15 @@ func (o *Owner) move(ctx context.Context, db database.DB, from jetstream.Stream,
 	old := from.CachedInfo()
 	// Ask the stream's leader, because mirrors also answer direct requests and may lack messages.
 	old.Config.AllowDirect = false
-	left, err := database.Collect[kept](ctx, db, "look up the jobs that were moved from stream "+old.Config.Name, keptSQL, old.Config.Name, streams.Incarnation(old).UnixNano())
+	left, err := database.Collect[kept](ctx, db, "look up the messages that were moved from stream "+old.Config.Name, keptSQL, old.Config.Name, streams.Incarnation(old).UnixNano())
 	if err != nil {
 		return 0, err
 	}
 	m := &move{db: db, js: o.JS, from: from, old: old, to: to, subject: subject, kept: left}
-	o.Busy(to.Name, fmt.Errorf("the jobs of %s are being moved from stream %s", subject, old.Config.Name))
+	o.Busy(to.Name, fmt.Errorf("the messages of %s are being moved from stream %s", subject, old.Config.Name))
 	total, err := m.all(ctx)
 	if total > 0 {
-		o.Log.LogAttrs(ctx, slog.LevelInfo, "moved jobs to the stream that now has their subject",
+		o.Log.LogAttrs(ctx, slog.LevelInfo, "moved messages to the stream that now has their subject",
 			slog.String("subject", subject), slog.String("from", old.Config.Name), slog.String("to", to.Name), slog.Int("messages", total))
 	}
 	return total, errors.Join(err, errors.Join(m.refused...))

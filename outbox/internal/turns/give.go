@@ -56,7 +56,7 @@ func (g *Giver) Run(ctx context.Context) error {
 	pause := soon
 	g.subscribed = map[string]bool{}
 	var mended time.Time
-	var position mendPosition
+	var position repairPosition
 	defer g.closeOwn(ctx)
 	for busy := false; ; {
 		release, err := g.connect(ctx, busy)
@@ -69,7 +69,7 @@ func (g *Giver) Run(ctx context.Context) error {
 		}
 		if err == nil && waiting && time.Since(mended) > mendEvery {
 			mended = time.Now()
-			err = g.mend(ctx, &position, atWork)
+			err = g.repair(ctx, &position, atWork)
 		}
 		if err == nil && atWork {
 			var ended bool
@@ -110,11 +110,11 @@ func (g *Giver) Run(ctx context.Context) error {
 	}
 }
 
-// mendPosition is the line at which the next call of mend continues.
-type mendPosition struct{ pattern, line *string }
+// repairPosition identifies the line of waiting jobs at which the next call to repair resumes.
+type repairPosition struct{ pattern, line *string }
 
-// mend runs the checks that are too expensive for every pass.
-func (g *Giver) mend(ctx context.Context, at *mendPosition, atWork bool) error {
+// repair runs the checks that are too expensive to run on every pass.
+func (g *Giver) repair(ctx context.Context, at *repairPosition, atWork bool) error {
 	err := g.conn.QueryRow(ctx, lookAgainSQL, at.pattern, at.line).Scan(&at.pattern, &at.line)
 	if err == nil && atWork {
 		_, err = g.conn.Exec(ctx, endKnownSQL)

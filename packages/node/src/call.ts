@@ -42,7 +42,7 @@ function encode<Tx>(result: unknown, declined: boolean, { name, options, transac
   } catch (cause) {
     const fix = 'return a value that JSON.stringify accepts'
     if (!needed) {
-      warnOnce(`job ${name}: its result is not JSON, so it is not stored: ${fix}`)
+      warnOnce(`job ${name}: its result cannot be serialized, so it is not stored: ${fix}`)
       return '{"unencodable":true}'
     }
     throw new Permanent(`the handler has finished, but its result cannot be passed to the next job: ${fix}`, { cause })

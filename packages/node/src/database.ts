@@ -49,7 +49,7 @@ export async function query<Db>(
       throw explained(`the jetbox schema is missing from this database, or is out of date: ${fix}`)
     }
     if (error instanceof TypeError) {
-      error.message += ': check that the first argument is a transaction or client of your database library'
+      error.message += ': check that the first argument is a transaction or client from your database library'
     }
     if (code === '42501') throw explained(`this call needs the role ${role}: run GRANT ${role} TO your database user`)
     const invalidJob = code === '23514' && cause?.message.match(/job at index \d+.*/)

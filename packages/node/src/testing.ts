@@ -92,12 +92,12 @@ export class TestRunner<Tx extends Db, Db> {
       .filter(({ job, xid }) => !this.finished.has(`${xid}/${job.id}`))
   }
 
-  /** Outside a transaction, a test that expects no jobs would always pass. */
+  /** Warns if tx is not a transaction, because a test that expects no jobs would then always pass. */
   private async checkTransaction(tx: Tx): Promise<void> {
     const xid = async (): Promise<unknown> => (await this.database.query(tx, xidSQL, []))[0]?.xid
     const first = await xid()
     if (first === (await xid())) return
-    warnOnce('enqueued and runEnqueued find no jobs outside a transaction: pass the open transaction that has them')
+    warnOnce('enqueued() and runEnqueued() cannot find jobs outside a transaction: pass the one that enqueued them')
   }
 
   private async run(tx: Tx, { id, name, payload, key, headers, runAt }: EnqueuedJob): Promise<void> {

@@ -77,7 +77,7 @@ test('each unknown option gets one warning', async t => {
   assert.deepEqual(named, ['attempts', 'delay'])
 })
 
-test('a result that is not JSON gets a warning, and so does a test without a transaction', async t => {
+test('warns about an unserializable result, and about calling enqueued outside a transaction', async t => {
   const { mock } = t.mock.method(process, 'emitWarning', () => {})
   const jobs = new Jetbox({ db })
   const count = jobs.job('count', () => 1n)
@@ -85,7 +85,7 @@ test('a result that is not JSON gets a warning, and so does a test without a tra
   await rolledBack(db, tx => count.enqueue(tx, null).then(() => jobs.runEnqueued(tx)))
   await jobs.enqueued(pool as never)
   const warnings = mock.calls.map(call => call.arguments[0]).join('\n')
-  assert.match(warnings, /^job count: its result is not JSON.*\n.*outside a transaction.*$/)
+  assert.match(warnings, /^job count: its result cannot be serialized.*\n.*outside a transaction.*$/)
 })
 
 test('an enqueue that nobody awaits is still part of its transaction', async () => {

@@ -130,7 +130,7 @@ class Definition:
         except Exception as error:  # a serializer of the application can raise anything, and a retry would not help
             fix = "return a value that json.dumps accepts"
             if not self.next_step(result):
-                logger.warning("the result of the job %s is not JSON, so it is not stored: %s", self.name, fix)
+                logger.warning("the result of job %s cannot be serialized, so it is not stored: %s", self.name, fix)
                 return '{"unencodable":true}'
             raise Permanent(
                 f"the handler has finished, but its result cannot be passed to the next job: {fix}"
