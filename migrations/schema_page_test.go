@@ -34,7 +34,15 @@ func TestSchemaPage_DescribesTheCurrentTables(t *testing.T) {
 	for _, m := range regexp.MustCompile("\n## (\\w+)\n\n(.*)").FindAllStringSubmatch(string(page), -1) {
 		purposes[m[1]] = m[2]
 	}
-	tables, err := database.Collect[struct{ Name, Definition string }](t.Context(), testenv.Database(t), "describe the tables", tablesSQL)
+	conn, err := testenv.Database(t).Acquire(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Release()
+	if _, err := conn.Exec(t.Context(), `SET TIME ZONE 'UTC'`); err != nil { // some defaults are timestamps
+		t.Fatal(err)
+	}
+	tables, err := database.Collect[struct{ Name, Definition string }](t.Context(), conn, "describe the tables", tablesSQL)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -158,7 +158,7 @@ func (c doctorCommand) heldUp(ctx context.Context, conn *pgx.Conn, js jetstream.
 	for _, p := range repairs {
 		found = append(found, doctor.Finding{
 			Level: doctor.Warning, Check: "published_again", Found: "the relay republished jobs in the last 24 hours: " + repaired(p),
-			Fix: "no action is needed, because inboxes ignore duplicates; unless you changed NATS_URL, find out why the jobs were lost",
+			Fix: "no action is needed, because inboxes ignore duplicates; unless you ran jetbox replay or changed NATS_URL, find out why NATS lost messages",
 		})
 	}
 	return found, err
