@@ -57,12 +57,13 @@ func (e *Endpoint) send(ctx context.Context, conn *pgx.Conn) error {
 }
 
 // suspectsSQL lists the oldest transactions of the server, because Postgres does not reveal which sessions are listening. Without
-// pg_read_all_stats, the age of another role's transaction is hidden, but its lock is not.
+// pg_read_all_stats, the state and age of another role's transaction are hidden, but its lock is not. A visible session without
+// an age has only just begun or ended its transaction, so it comes last.
 const suspectsSQL = `
 SELECT coalesce(string_agg(format('pid %s (user %s, application %L)', pid, usename, application_name), ', '), 'none') FROM (
 	SELECT pid, usename, application_name FROM pg_stat_activity
 	WHERE pid IN (SELECT pid FROM pg_locks WHERE locktype = 'virtualxid') AND pid <> pg_backend_pid() AND usename IS NOT NULL
-	ORDER BY coalesce(xact_start, now() - interval '1 minute') LIMIT 3) oldest`
+	ORDER BY CASE WHEN state IS NULL THEN now() - interval '1 minute' ELSE xact_start END LIMIT 3) oldest`
 
 func explainUsage(ctx context.Context, conn *pgx.Conn, usage float64) error {
 	suspects, err := database.Value[string](ctx, conn, "unknown", suspectsSQL)
