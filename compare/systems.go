@@ -160,13 +160,16 @@ INSERT INTO jetbox.outbox (subject, key, payload) SELECT $1, n % $2, payload FRO
 	return system{name: name, open: open, doneSQL: jetboxShared.doneSQL}
 }
 
-// afterAYear returns s with an inbox that has 52 older partitions, each with a thousand jobs of another consumer.
+// afterAYear returns s with an inbox that has 52 older partitions, each with a thousand jobs of another consumer. Like real old
+// partitions, they are already analyzed. Otherwise autovacuum would invalidate the cached plans 52 times during the measurement.
 func afterAYear(s system) system {
 	s.name, s.doneSQL, s.setupSQL = "after a year", s.doneSQL+` WHERE day >= current_date - 1`, `
 DO $$ DECLARE week date; BEGIN
 	FOR week IN SELECT min(w) - 7 * generate_series(1, 52) FROM jetbox.inbox_weeks() w LOOP
-		EXECUTE format('CREATE TABLE jetbox.inbox_%s PARTITION OF jetbox.inbox FOR VALUES FROM (%L) TO (%L)', to_char(week, 'YYYYMMDD'), week, week + 7);
+		EXECUTE format('CREATE TABLE jetbox.inbox_%s PARTITION OF jetbox.inbox FOR VALUES FROM (%L) TO (%L) WITH (autovacuum_enabled = off)',
+			to_char(week, 'YYYYMMDD'), week, week + 7);
 		INSERT INTO jetbox.inbox (message_id, consumer, day, subject) SELECT jetbox.uuidv7_at(week + 1), 'old', week + 1, 'jobs.old' FROM generate_series(1, 1000);
+		EXECUTE 'ANALYZE jetbox.inbox_' || to_char(week, 'YYYYMMDD');
 	END LOOP;
 END $$`
 	return s
