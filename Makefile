@@ -36,7 +36,7 @@ test: ## run the quick tests against real servers (about four minutes on two cor
 	@$(GOTEST) --jsonfile $(QUICK_LOG) --hide-summary=skipped --packages="$(filter-out $(SLOW),$(ALL))" -- $(TESTFLAGS) -short -timeout 15m -p 3 -parallel 4
 
 .PHONY: test-slow test-rest test-race test-systems
-test-slow: test-rest test-race test-systems ## run all tests, with the race detector for the relay and the worker (about 40 minutes)
+test-slow: test-rest test-race test-systems ## run all tests, with the race detector for the relay and the worker (about an hour on two cores)
 
 test-rest: test
 	@$(GOTEST) --packages="$(filter $(call skipped,Package),$(filter-out $(CORE),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 2 -parallel 4 \
