@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/process"
 )
 
 const (
@@ -22,6 +23,11 @@ DO $$ DECLARE t regclass; BEGIN
 		EXECUTE format('ALTER TABLE %s SET (autovacuum_enabled = off)', t);
 	END LOOP;
 END $$`
+
+	// burstSQL enqueues $3 jobs on the subject $1, numbered from $2 + 1. If $4 is true, they have unique keys.
+	burstSQL = `
+INSERT INTO jetbox.outbox (subject, key, payload, unique_key)
+SELECT $1, n % 2000, json_build_object('n', n), CASE WHEN $4 THEN n::text END FROM generate_series($2::int + 1, $2 + $3) n`
 
 	// failOnceSQL is a handler that fails the first attempt at every tenth message.
 	failOnceSQL = `
@@ -66,16 +72,10 @@ worker: {stream: %[1]s, retry_delay: 10ms, handlers: [{subject: %[2]s, sql: app.
 				l.address(relay)
 				worker := l.start("worker", fmt.Sprint("worker-", sent), testenv.NATSURL(t))
 				l.address(worker)
-				l.exec(`INSERT INTO jetbox.outbox (subject, key, payload, unique_key)
-					SELECT $1, n % 2000, json_build_object('n', n), CASE WHEN $4 THEN n::text END FROM generate_series($2::int + 1, $2 + $3) n`,
-					subject, sent, burst, kind == "unique")
+				l.exec(burstSQL, subject, sent, burst, kind == "unique")
 				sent += burst
 				l.eventually(sent, `SELECT count(*) FROM app.effect`)
-				if err := errors.Join(worker.Stop(), relay.Stop()); err != nil {
-					t.Fatal(err)
-				}
-				// Wait for the sessions to end, because a session flushes its statistics before it leaves pg_stat_activity.
-				l.eventually(0, `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name LIKE 'jetbox %'`)
+				l.stopAndFlushStatistics(worker, relay)
 				return (l.count(readsSQL) - before) / burst
 			}
 			// Discard the first measurement, because lookups are cheaper while the inbox is empty.
@@ -91,4 +91,43 @@ worker: {stream: %[1]s, retry_delay: 10ms, handlers: [{subject: %[2]s, sql: app.
 			}
 		})
 	}
+}
+
+// A lookup that omits the partition key searches every week of the inbox, which makes a long retention slow.
+func TestPlans_SearchNoOldInboxPartitionForEachJob(t *testing.T) {
+	t.Parallel()
+	const jobsPerKind = 200
+	l := newLab(t)
+	l.exec(failOnceSQL)
+	l.exec(`CREATE TABLE jetbox.inbox_old PARTITION OF jetbox.inbox FOR VALUES FROM ('2020-01-06') TO ('2020-01-13');
+		INSERT INTO jetbox.inbox (message_id, consumer, day, subject) SELECT jetbox.uuidv7_at('2020-01-07'), 'old', '2020-01-07', 'old' FROM generate_series(1, 20000);
+		ANALYZE jetbox.inbox_old`)
+	l.write(fmt.Sprintf(`
+relay: {confirm_grace: 1s}
+streams: [{name: %[1]s, subjects: ["%[2]s.*"]}]
+subjects: [{subject: %[2]s.ordered, ordered: true}, {subject: %[2]s.limited, at_once: 100}]
+worker: {stream: %[1]s, retry_delay: 10ms, handlers: [{subject: "%[2]s.*", sql: app.handle}]}`, l.stream, l.prefix))
+	relay := l.start("relay", "relay", testenv.NATSURL(t))
+	l.address(relay)
+	worker := l.start("worker", "worker", testenv.NATSURL(t))
+	l.address(worker)
+	kinds := []string{"plain", "retried", "unique", "ordered", "limited"}
+	for i, kind := range kinds {
+		l.exec(burstSQL, l.prefix+"."+kind, i*jobsPerKind, jobsPerKind, kind == "unique")
+	}
+	l.eventually(len(kinds)*jobsPerKind, `SELECT count(*) FROM app.effect`)
+	l.eventually(0, `SELECT count(*) FROM jetbox.relay_batch b JOIN jetbox.consumer c USING (stream) WHERE b.n > 0 AND b.seq > c.confirmed`)
+	l.stopAndFlushStatistics(worker, relay)
+	if n := l.count(`SELECT seq_tup_read + idx_scan FROM pg_stat_user_tables WHERE relname = 'inbox_old'`); n >= jobsPerKind {
+		t.Errorf("%d jobs caused %d reads of an old partition", len(kinds)*jobsPerKind, n)
+	}
+}
+
+// stopAndFlushStatistics waits for the daemons' sessions to end, because a session flushes its statistics before it leaves pg_stat_activity.
+func (l *lab) stopAndFlushStatistics(worker, relay *process.Process) {
+	l.t.Helper()
+	if err := errors.Join(worker.Stop(), relay.Stop()); err != nil {
+		l.t.Fatal(err)
+	}
+	l.eventually(0, `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name LIKE 'jetbox %'`)
 }

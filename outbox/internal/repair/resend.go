@@ -28,7 +28,7 @@ WITH before AS (
 	FROM jetbox.outbox o, jetbox.relay_batch b
 	WHERE b.stream = @stream AND b.seq = @seq
 		AND o.id BETWEEN @first AND @last AND coalesce(o.xid < nullif(@moved_later, '')::xid8, true)
-		AND NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND (i.consumer = @consumer OR @any))
+		AND NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id) AND (i.consumer = @consumer OR @any) OFFSET 0)
 		AND %s
 ), ended AS MATERIALIZED (
 	SELECT e.id FROM jetbox.ends(ARRAY (SELECT message_id FROM open), CASE WHEN NOT @any THEN ARRAY[@consumer, '$relay'] END) e WHERE e.ended_as <> 'forgotten'
