@@ -88,6 +88,13 @@ END $$`
 // setPath runs pathSQL unless the application already has tables in the schema jetbox. If the path were changed then,
 // the application's migration tool would look for these tables in public, and create empty copies there.
 func setPath(ctx context.Context, conn *pgx.Conn) error {
+	var hasRole bool
+	if err := conn.QueryRow(ctx, `SELECT to_regrole('jetbox') IS NOT NULL`).Scan(&hasRole); err != nil {
+		return fmt.Errorf("look up the role jetbox: %w", err)
+	}
+	if !hasRole { // pathSQL would do nothing, and Foreign is slow
+		return nil
+	}
 	list, err := Foreign(ctx, conn)
 	if err != nil || len(list) > 0 {
 		return err
