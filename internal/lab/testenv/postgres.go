@@ -116,22 +116,34 @@ const blank = "template0 ENCODING 'UTF8' LC_COLLATE 'C' LC_CTYPE 'C'"
 func OwnPostgres(t testing.TB, dir string) *localenv.Postgres {
 	t.Helper()
 	Slow(t)
-	p, err := localenv.StartPostgres(t.Context(), dir)
+	p, err := startLocal(t.Context(), dir)
 	require(t, "no Postgres", err)
 	atEnd(t, p.Stop)
 	return p
+}
+
+func startLocal(ctx context.Context, dir string, settings ...string) (*localenv.Postgres, error) {
+	p, err := localenv.StartPostgres(ctx, dir, settings...)
+	if err != nil {
+		return nil, err
+	}
+	if err := speedUpLogins(ctx, p.URL()); err != nil {
+		return nil, errors.Join(err, p.Stop())
+	}
+	return p, nil
 }
 
 // database is a Postgres server, together with the template database that this test binary has created on it.
 type database struct {
 	admin    *pgxpool.Pool
 	house    []string     // the settings that each test database gets
+	strategy string       // the clause with which CREATE DATABASE is fastest
 	template lazy[string] // the name of the migrated database from which test databases are copied
 }
 
 func startPostgres(ctx context.Context) (*database, error) {
 	url, err := sharedServer(ctx, "Postgres", "TEST_DATABASE_URL", runPostgres, func(dir string) (local, error) {
-		return localenv.StartPostgres(ctx, dir, settings...)
+		return startLocal(ctx, dir, append([]string{"full_page_writes=off"}, settings...)...)
 	})
 	if err != nil {
 		return nil, err
@@ -148,7 +160,9 @@ func startPostgres(ctx context.Context) (*database, error) {
 	db := &database{admin: admin, house: house}
 	db.template = lazy[string]{name: "template database", start: db.createTemplate}
 	atExit(func() error { admin.Close(); return nil })
-	if err := admin.Ping(ctx); err != nil {
+	const strategySQL = `SELECT CASE WHEN current_setting('server_version_num')::int >= 150000 AND current_setting('fsync') = 'off'
+		THEN ' STRATEGY FILE_COPY' ELSE '' END`
+	if err := admin.QueryRow(ctx, strategySQL).Scan(&db.strategy); err != nil {
 		return nil, err
 	}
 	const german = "lc_messages = 'de_DE.UTF-8'"
@@ -172,7 +186,7 @@ func (db *database) createTemplate(ctx context.Context) (string, error) {
 }
 
 func (db *database) make(ctx context.Context, name, template string) error {
-	_, err := db.admin.Exec(ctx, "CREATE DATABASE "+name+" TEMPLATE "+template)
+	_, err := db.admin.Exec(ctx, "CREATE DATABASE "+name+" TEMPLATE "+template+db.strategy)
 	if err == nil {
 		set := "ALTER DATABASE " + name + " SET "
 		_, err = db.admin.Exec(ctx, set+strings.Join(db.house, ";"+set))
