@@ -12,10 +12,11 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
+var orderMessages = testenv.Backlog(100_000)
+
 const (
-	orderMessages = 100_000
-	orderKeys     = 50
-	doubtful      = 2_500 // new messages by the plain route, after each start on a replicated stream
+	orderKeys = 50
+	doubtful  = 2_500 // new messages by the plain route, after each start on a replicated stream
 )
 
 // enqueueKeyed puts a backlog of many keys into the outbox.

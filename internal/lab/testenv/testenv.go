@@ -12,6 +12,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"os"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -56,6 +57,15 @@ func Slow(t testing.TB) {
 	if testing.Short() {
 		t.Skip("slow: make test-slow runs it")
 	}
+}
+
+// Backlog returns the size of a backlog that must last long enough for a test to interrupt it. That is n, or a smaller number with the
+// race detector, which slows the relay and NATS down severalfold.
+func Backlog(n int) int {
+	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+		return n * 2 / 5
+	}
+	return n
 }
 
 // Eventually fails the test unless cond becomes true within a minute.
