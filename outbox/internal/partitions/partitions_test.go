@@ -10,6 +10,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/outbox/internal/relaytest"
 )
 
 func TestMain(m *testing.M) { testenv.Main(m) }
@@ -23,14 +24,9 @@ type ringLab struct {
 
 func newRingLab(t *testing.T) *ringLab {
 	db := testenv.Database(t)
-	conn, err := db.Acquire(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
 	l := &ringLab{t: t, db: db, ring: &Keeper{
-		conn: conn.Hijack(), retention: time.Hour, log: slog.New(slog.DiscardHandler),
+		conn: relaytest.Connect(t, db), retention: time.Hour, log: slog.New(slog.DiscardHandler),
 	}}
-	t.Cleanup(func() { l.ring.conn.Close(context.Background()) })
 	l.exec(`INSERT INTO jetbox.relay_stream VALUES ('S', '')`)
 	return l
 }
