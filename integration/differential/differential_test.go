@@ -24,7 +24,7 @@ var (
 	stepLimit  = flag.Duration("step-timeout", 3*time.Minute, "how long one step of a scenario may take")
 	// The default is limited by how many connections the test's Postgres accepts. It is independent of the -parallel flag,
 	// because a scenario spends most of its time waiting.
-	concurrency = flag.Int("scenarios", 4, "how many scenarios run concurrently")
+	concurrency = flag.Int("scenarios", 4, "how many scenarios run concurrently; the model test runs twice as many, because each has one installation instead of two")
 )
 
 // defaultSeeds together cover every situation, workload and way to lose the broker.
@@ -42,7 +42,7 @@ func TestUp_LosingTheBrokerChangesNothingThatUsersObserve(t *testing.T) {
 	t.Parallel()
 	testenv.Slow(t)
 	binary := binaryUnderTest(t)
-	concurrently(requestedSeeds(defaultSeeds), func(seed uint64) {
+	concurrently(*concurrency, requestedSeeds(defaultSeeds), func(seed uint64) {
 		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) { runScenario(t, binary, newScenario(seed)) })
 	})
 }
@@ -54,9 +54,9 @@ func binaryUnderTest(t *testing.T) string {
 	return testenv.Jetbox(t)
 }
 
-// concurrently calls do for each entry, and returns when all calls have returned.
-func concurrently[T any](list []T, do func(T)) {
-	slots := make(chan struct{}, *concurrency)
+// concurrently calls do for each entry, at most limit at a time, and returns when all calls have returned.
+func concurrently[T any](limit int, list []T, do func(T)) {
+	slots := make(chan struct{}, limit)
 	var running sync.WaitGroup
 	for _, entry := range list {
 		slots <- struct{}{}

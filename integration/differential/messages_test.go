@@ -151,11 +151,11 @@ func withPrefix(label string, build func(prefix string) action) action {
 	return func(ctx context.Context, in *installation) error { return build(in.prefix(label))(ctx, in) }
 }
 
-// awaitAll returns an action that waits until a condition on jetbox.message_status holds for all messages with the label.
+// awaitAll returns an action that waits until a condition on jetbox.job_status holds for all messages with the label.
 func awaitAll(label, condition string) action {
 	return withPrefix(label, func(prefix string) action {
 		return await(fmt.Sprintf("the messages %s* to have %s", prefix, condition),
-			`SELECT bool_and(coalesce(`+condition+`, false)) FROM (`+idsSQL+`) m, jetbox.message_status(m.id) s`, prefix)
+			`SELECT bool_and(coalesce(`+condition+`, false)) FROM jetbox.job_status(ARRAY (`+idsSQL+`)) s`, prefix)
 	})
 }
 
@@ -187,8 +187,8 @@ func invoke(args ...string) action {
 // unfinishedSQL lists the current round's messages that have not ended as their workload expects.
 const unfinishedSQL = `
 SELECT format('%s is %s%s, want %s', m.name, s.status, ' (' || coalesce(s.reason, s.waits_for) || ')', m.want)
-FROM app.sent m, jetbox.message_status(m.id) s
-WHERE starts_with(m.name, $1) AND m.want NOT IN (s.status, '` + never + `')
+FROM app.sent m JOIN jetbox.job_status(ARRAY (` + idsSQL + `)) s USING (id)
+WHERE m.want NOT IN (s.status, '` + never + `')
 	AND NOT (m.want = '` + anyEnd + `' AND s.status IN ('done', 'dead', 'merged'))
 ORDER BY m.name`
 

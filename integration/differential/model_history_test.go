@@ -52,7 +52,7 @@ type job struct {
 	steps   []call // the committed calls of its next steps
 }
 
-// sighting is a result of jetbox.message_status.
+// sighting is a result of jetbox.job_status.
 type sighting struct {
 	at, changed    moment
 	status, reason string

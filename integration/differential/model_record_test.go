@@ -26,7 +26,7 @@ ON CONFLICT DO NOTHING`
 
 const sightSQL = `
 SELECT m.id::text, m.name, m.subject, coalesce(m.key, ''), m.at, s.status, coalesce(s.reason, ''), coalesce(s.changed_at, 'epoch')
-FROM app.sent m, jetbox.message_status(m.id) s ORDER BY split_part(m.name, '/', 2), m.name`
+FROM app.sent m LEFT JOIN jetbox.job_status(ARRAY (SELECT id FROM app.sent)) s USING (id) ORDER BY split_part(m.name, '/', 2), m.name`
 
 // sight records the status of every job, and adds new jobs to the history.
 func (p *performance) sight(ctx context.Context) error {

@@ -69,7 +69,7 @@ func TestModel_HistoriesObeyTheRules(t *testing.T) {
 		judge(t, binary, s)
 		return
 	}
-	concurrently(requestedSeeds(modelSeeds), func(seed uint64) {
+	concurrently(*concurrency*2, requestedSeeds(modelSeeds), func(seed uint64) {
 		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) { judge(t, binary, generate(seed)) })
 	})
 }
@@ -77,7 +77,7 @@ func TestModel_HistoriesObeyTheRules(t *testing.T) {
 func TestModel_RareCombinationsObeyTheRules(t *testing.T) {
 	testenv.Slow(t)
 	binary := binaryUnderTest(t)
-	concurrently(slices.Sorted(maps.Keys(modelScripts)), func(name string) {
+	concurrently(*concurrency*2, slices.Sorted(maps.Keys(modelScripts)), func(name string) {
 		t.Run(name, func(t *testing.T) { judge(t, binary, parseScript(modelScripts[name])) })
 	})
 }
@@ -152,7 +152,7 @@ func shrink(s script, fails func(script) bool) script {
 			starts = append(starts, i)
 		}
 		var mu sync.Mutex
-		concurrently(starts, func(start int) {
+		concurrently(*concurrency*2, starts, func(start int) {
 			if fails(without([]int{start}, size)) {
 				mu.Lock()
 				defer mu.Unlock()

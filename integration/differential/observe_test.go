@@ -73,7 +73,7 @@ func observeCalls(_ context.Context, in *installation) ([]string, error) {
 const messagesSQL = `
 SELECT concat_ws(' ', 'message', m.name, CASE WHEN s.status IN ('queued', 'sent') THEN 'unfinished' ELSE s.status END,
 	coalesce((SELECT 'into ' || o.name FROM app.sent o WHERE o.id::text = s.result->>'merged_into'), s.result::text))
-FROM app.sent m, jetbox.message_status(m.id) s`
+FROM app.sent m LEFT JOIN jetbox.job_status(ARRAY (SELECT id FROM app.sent)) s USING (id)`
 
 func observeMessages(ctx context.Context, in *installation) ([]string, error) {
 	return in.lines(ctx, messagesSQL)
