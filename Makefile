@@ -16,7 +16,8 @@ services: build ## run three example services, two of which subscribe to the eve
 
 # GOTEST shows each package as it finishes, then what failed and what was skipped, with the reasons. It never reruns a failed
 # test: an occasional duplicate or loss is exactly the kind of bug that these tests exist to catch.
-GOTEST := go tool gotestsum --format pkgname-and-test-fails
+# GOGC trades memory for CPU time, and GORACE removes a second of sleep at the end of each package.
+GOTEST := GOGC=300 GORACE=atexit_sleep_ms=0 go tool gotestsum --format pkgname-and-test-fails
 # Test binaries link faster without debug information, which stack traces do not need. make lint runs go vet.
 TESTFLAGS := -count=1 -vet=off -ldflags='-s -w'
 
@@ -44,7 +45,7 @@ test-rest: test
 	@$(GOTEST) --packages="$(filter $(SLOW),$(filter-out $(CORE),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3
 
 test-race:
-	@$(GOTEST) --packages="$(CORE)" -- $(TESTFLAGS) -timeout 35m -p 2 -parallel 3 -race
+	@$(GOTEST) --packages="$(CORE)" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3 -race
 
 test-systems:
 	$(GOTEST) --packages='./internal/admin/endings ./integration' -- $(TESTFLAGS) -timeout 55m -p 1 -parallel 4

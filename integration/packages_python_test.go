@@ -53,6 +53,7 @@ out = pathlib.Path(sys.argv[1])
 pack.pack_wheel("linux/amd64", pack.ROOT / "LICENSE", "0.0.0", out)  # JETBOX_BINARY replaces the binary
 zipfile.ZipFile(next(out.glob("*.whl"))).extractall(out)`, dir)
 	mustExecute(t, "../packages/python", nil, "cp", "-R", "tests", "REFERENCE.md", dir)
+	mustExecute(t, dir, nil, python, "-m", "compileall", "-q", ".") // as pip does
 	return pythonTests{dir + "/tests/", []string{fmt.Sprintf("PYTHONPATH=%s:%[1]s/tests", dir), "DJANGO_SETTINGS_MODULE=djangoshop.settings"}}
 }
 
