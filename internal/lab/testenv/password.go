@@ -4,8 +4,10 @@ import (
 	"context"
 	"crypto/hmac"
 	"crypto/sha256"
+	"database/sql"
 	"encoding/base64"
 	"fmt"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 )
@@ -13,6 +15,9 @@ import (
 // speedUpLogins stores the password in url again, with one SCRAM iteration instead of 4,096. A client repeats those iterations for
 // every connection, and the tests open many thousands. Use it only on a server that the tests have started.
 func speedUpLogins(ctx context.Context, url string) error {
+	if slices.Contains(sql.Drivers(), "postgres") { // lib/pq refuses fewer than 1,000 iterations
+		return nil
+	}
 	cfg, err := pgx.ParseConfig(url)
 	if err != nil {
 		return err

@@ -116,14 +116,15 @@ const blank = "template0 ENCODING 'UTF8' LC_COLLATE 'C' LC_CTYPE 'C'"
 func OwnPostgres(t testing.TB, dir string) *localenv.Postgres {
 	t.Helper()
 	Slow(t)
-	p, err := startLocal(t.Context(), dir)
+	p, err := localenv.StartPostgres(t.Context(), dir)
 	require(t, "no Postgres", err)
 	atEnd(t, p.Stop)
 	return p
 }
 
-func startLocal(ctx context.Context, dir string, settings ...string) (*localenv.Postgres, error) {
-	p, err := localenv.StartPostgres(ctx, dir, settings...)
+// startLocal starts the shared server if there is no container.
+func startLocal(ctx context.Context, dir string) (*localenv.Postgres, error) {
+	p, err := localenv.StartPostgres(ctx, dir, append([]string{"full_page_writes=off"}, settings...)...)
 	if err != nil {
 		return nil, err
 	}
@@ -143,7 +144,7 @@ type database struct {
 
 func startPostgres(ctx context.Context) (*database, error) {
 	url, err := sharedServer(ctx, "Postgres", "TEST_DATABASE_URL", runPostgres, func(dir string) (local, error) {
-		return startLocal(ctx, dir, append([]string{"full_page_writes=off"}, settings...)...)
+		return startLocal(ctx, dir)
 	})
 	if err != nil {
 		return nil, err
