@@ -36,6 +36,7 @@ func TestDays_AnEndpointThatIsAwayFor60HoursLosesNoOrder(t *testing.T) {
 	}))
 	t.Cleanup(endpoint.Close)
 	l := newLab(t)
+	link := l.proxyPostgres()
 	pass := func(d time.Duration) {
 		err := pgx.BeginFunc(t.Context(), l.db, func(tx pgx.Tx) error {
 			_, err := tx.Exec(t.Context(), `SELECT jetbox.lock_turns()`) // lock in the same order as jetbox.give_turns
@@ -78,14 +79,13 @@ worker:
 	if n := asked.Load(); n > 60*orders {
 		t.Errorf("the endpoint was asked %d times for %d orders in %v", n, orders, passed)
 	}
-	const statements = `SELECT xact_commit FROM pg_stat_database WHERE datname = current_database()`
 	published := l.info().LastSeq
 	testenv.Eventually(t, "Postgres to be at rest", func() bool { // the relay stays active for a few seconds after its last message
-		before := l.count(statements)
+		before := link.Transactions()
 		time.Sleep(5 * time.Second)
-		n := l.count(statements) - before
+		n := link.Transactions() - before
 		t.Logf("%d attempts at %d orders in %v, and %d transactions in 5 s in which all of them wait", asked.Load(), orders, passed, n)
-		return n <= 10
+		return before > 0 && n <= 10
 	})
 	if n := l.info().LastSeq - published; n > 0 {
 		t.Errorf("%d messages were published while all orders wait", n)

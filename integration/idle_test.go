@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/jetboxhq/jetbox/internal/lab/proxy"
 )
 
 // The slowest periodic tasks run once a minute, so the test counts transactions over whole minutes. It counts them at a
@@ -15,13 +17,7 @@ func TestUp_ThreeIdleProcessesAskPostgresLessThanOnceASecond(t *testing.T) {
 	l := newBareLab(t)
 	l.exec(handlerSQL)
 	l.write(`worker: {handlers: [{subject: jobs.x, sql: app.handle}]}`)
-	database, err := url.Parse(l.url)
-	if err != nil {
-		t.Fatal(err)
-	}
-	link, addr := l.proxyTo(database.Host)
-	database.Host = addr
-	l.url = database.String()
+	link := l.proxyPostgres()
 	for _, name := range []string{"a", "b", "c"} {
 		l.start("up", name, "", "--data-dir", filepath.Join(l.dir, name))
 	}
@@ -40,4 +36,18 @@ func TestUp_ThreeIdleProcessesAskPostgresLessThanOnceASecond(t *testing.T) {
 		}
 	}
 	t.Error("want fewer than 60 transactions in a minute")
+}
+
+// proxyPostgres makes the daemons that start from now on reach Postgres through the returned proxy. Unlike pg_stat_database, the proxy
+// does not count the transactions that idle sessions run internally when other tests change their schemas.
+func (l *lab) proxyPostgres() *proxy.Proxy {
+	l.t.Helper()
+	database, err := url.Parse(l.url)
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	link, addr := l.proxyTo(database.Host)
+	database.Host = addr
+	l.url = database.String()
+	return link
 }
