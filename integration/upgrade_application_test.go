@@ -62,7 +62,7 @@ func TestUpgrade_AbortsNoTransactionOfTheApplication(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
 	releases := testenv.Releases(t, "..")
-	for i := range 20 {
+	for i := range 6 { // the timing is random, so the nightly workflow repeats this test
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			db := testenv.Stored(t, "..", releases[len(releases)-1])
 			ctx, stop := context.WithCancel(t.Context())

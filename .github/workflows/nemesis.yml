@@ -25,3 +25,6 @@ jobs:
       - name: run the model test with 30 new seeds
         if: ${{ !cancelled() }}
         run: go test -timeout 45m ./integration/differential -run TestModel_HistoriesObeyTheRules -seed "${GITHUB_RUN_NUMBER}00" -seeds 30 -shrink 0
+      - name: upgrade 60 times while an application is running
+        if: ${{ !cancelled() }}
+        run: go test -count 10 ./integration -run TestUpgrade_AbortsNoTransactionOfTheApplication
