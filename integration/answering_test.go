@@ -21,7 +21,7 @@ func TestHTTPExample_PaysAndShipsEachOrderOnceAndInOrderWhileEverythingIsKilled(
 	t.Parallel()
 	needPython(t)
 	s := newShop(t, "http", python, "--version")
-	s.payAndShipWhileKilled(strconv.Itoa(freePort(t)), []string{python, filepath.Join(s.dir, "shop.py")})
+	s.payAndShipWhileKilled(strconv.Itoa(testenv.FreePort(t)), []string{python, filepath.Join(s.dir, "shop.py")})
 }
 
 // payAndShipWhileKilled places orders with the application that command starts, and kills the application, the worker and the

@@ -29,7 +29,7 @@ func TestDotnet_ShipsEachOrderOnceWhileItIsKilled(t *testing.T) {
 		s.login.Hostname(), s.login.Port(), strings.TrimPrefix(s.login.Path, "/"), s.login.User.Username()))
 	const orders, kills = 300, 3
 	s.exec(`INSERT INTO shop.stock VALUES ('tea', $1)`, orders)
-	address := fmt.Sprintf("http://127.0.0.1:%d", freePort(t))
+	address := fmt.Sprintf("http://127.0.0.1:%d", testenv.FreePort(t))
 	service := s.run("shop", "dotnet", filepath.Join(s.dir, "out", "Shop.dll"), "--urls", address)
 	for range kills {
 		testenv.Eventually(t, "the order service", func() bool {

@@ -69,7 +69,7 @@ func TestPackages_RunTheirExamplesWhenInstalledIntoEmptyProjects(t *testing.T) {
 	}
 	t.Run("examples/drizzle", func(t *testing.T) {
 		t.Parallel()
-		d, port := newProject(t), freePort(t)
+		d, port := newProject(t), testenv.FreePort(t)
 		if err := os.CopyFS(d.dir, os.DirFS("../examples/drizzle")); err != nil {
 			t.Fatal(err)
 		}

@@ -18,7 +18,7 @@ func TestShop_EndsEachOrderOnceWhileWorkersDie(t *testing.T) {
 		without(t, "this machine lacks what examples/shop needs: %v", err)
 	}
 	l := newBareLab(t)
-	broker, port := testenv.OwnNATS(t).URL(), strconv.Itoa(freePort(t))
+	broker, port := testenv.OwnNATS(t).URL(), strconv.Itoa(testenv.FreePort(t))
 	read := func(name string) string {
 		text, err := os.ReadFile("../examples/shop/" + name)
 		if err != nil {

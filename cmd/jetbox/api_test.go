@@ -166,10 +166,7 @@ func (i installation) repeat(t *testing.T, addr, key string) {
 // freeAddress is one that nobody listens on now.
 func freeAddress(t *testing.T) string {
 	t.Helper()
-	p := launch(t, vars{"DATABASE_URL": somewhere}, "relay")
-	addr := strings.TrimPrefix(p.address(t), "http://")
-	p.stop()
-	return addr
+	return fmt.Sprint("127.0.0.1:", testenv.FreePort(t))
 }
 
 const countSQL = `
