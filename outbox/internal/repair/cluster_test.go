@@ -27,7 +27,8 @@ func TestSettled_BelievesNoServerThatIsStarting(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := js.Publish(t.Context(), "jobs.a", nil); err != nil {
+	// The server may not know the new stream's leader yet.
+	if _, err := js.Publish(t.Context(), "jobs.a", nil, jetstream.WithRetryAttempts(20)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.CreateConsumer(t.Context(), jetstream.ConsumerConfig{Durable: "worker", AckPolicy: jetstream.AckExplicitPolicy}); err != nil {
