@@ -16,7 +16,7 @@ services: build ## run three example services, two of which subscribe to the eve
 
 # GOTEST shows each package as it finishes, then what failed and what was skipped, with the reasons. It never reruns a failed
 # test: an occasional duplicate or loss is exactly the kind of bug that these tests exist to catch.
-# GOGC trades memory for CPU time, and GORACE removes a second of sleep at the end of each package.
+# A higher GOGC saves CPU time at the cost of memory. GORACE disables the race detector's one-second sleep when a test binary exits.
 GOTEST := GOGC=300 GORACE=atexit_sleep_ms=0 go tool gotestsum --format pkgname-and-test-fails
 # Test binaries link faster without debug information, which stack traces do not need. make lint runs go vet.
 TESTFLAGS := -count=1 -vet=off -ldflags='-s -w'

@@ -93,7 +93,7 @@ worker: {stream: %[1]s, retry_delay: 10ms, handlers: [{subject: %[2]s, sql: app.
 	}
 }
 
-// A lookup that omits the partition key searches every week of the inbox, which makes a long retention slow.
+// A lookup that omits the partition key searches every weekly partition of the inbox, so it gets slower as the retention grows.
 func TestPlans_SearchNoOldInboxPartitionForEachJob(t *testing.T) {
 	t.Parallel()
 	const jobsPerKind = 200
@@ -123,7 +123,8 @@ worker: {stream: %[1]s, retry_delay: 10ms, handlers: [{subject: "%[2]s.*", sql: 
 	}
 }
 
-// stopAndFlushStatistics waits for the daemons' sessions to end, because a session flushes its statistics before it leaves pg_stat_activity.
+// stopAndFlushStatistics stops the daemons and waits for their sessions to end, because a session flushes its statistics
+// before it leaves pg_stat_activity.
 func (l *lab) stopAndFlushStatistics(worker, relay *process.Process) {
 	l.t.Helper()
 	if err := errors.Join(worker.Stop(), relay.Stop()); err != nil {

@@ -24,7 +24,7 @@ var (
 	stepLimit  = flag.Duration("step-timeout", 3*time.Minute, "how long one step of a scenario may take")
 	// The default is limited by how many connections the test's Postgres accepts. It is independent of the -parallel flag,
 	// because a scenario spends most of its time waiting.
-	concurrency = flag.Int("scenarios", 4, "how many scenarios run concurrently; the model test runs twice as many, because each has one installation instead of two")
+	concurrency = flag.Int("scenarios", 4, "how many scenarios run concurrently; the model test runs twice as many, because its scenarios use one installation instead of two")
 )
 
 // defaultSeeds together cover every situation, workload and way to lose the broker.

@@ -12,8 +12,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// speedUpLogins stores the password in url again, with one SCRAM iteration instead of 4,096. A client repeats those iterations for
-// every connection, and the tests open many thousands. Use it only on a server that the tests have started.
+// speedUpLogins rehashes the password of the role in url with one SCRAM iteration instead of 4,096. A client repeats those
+// iterations for every connection, and the tests open many thousands. Use it only on a server that the tests have started.
 func speedUpLogins(ctx context.Context, url string) error {
 	if slices.Contains(sql.Drivers(), "postgres") { // lib/pq refuses fewer than 1,000 iterations
 		return nil
@@ -25,7 +25,8 @@ func speedUpLogins(ctx context.Context, url string) error {
 	return execute(ctx, cfg, "ALTER ROLE CURRENT_USER PASSWORD '"+scramSecret(cfg.Password)+"'")
 }
 
-// scramSecret returns the secret for one iteration, in the format of RFC 5803. The setting scram_iterations needs PostgreSQL 16.
+// scramSecret returns a SCRAM secret with an iteration count of 1, in the format of RFC 5803. It is computed here because the
+// scram_iterations setting does not exist before PostgreSQL 16.
 func scramSecret(password string) string {
 	mac := func(key []byte, text string) []byte {
 		h := hmac.New(sha256.New, key)

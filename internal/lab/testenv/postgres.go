@@ -122,7 +122,7 @@ func OwnPostgres(t testing.TB, dir string) *localenv.Postgres {
 	return p
 }
 
-// startLocal starts the shared server if there is no container.
+// startLocal starts the shared server as a local process.
 func startLocal(ctx context.Context, dir string) (*localenv.Postgres, error) {
 	p, err := localenv.StartPostgres(ctx, dir, append([]string{"full_page_writes=off"}, settings...)...)
 	if err != nil {

@@ -59,8 +59,8 @@ func Slow(t testing.TB) {
 	}
 }
 
-// Backlog returns the size of a backlog that must last long enough for a test to interrupt it. That is n, or a smaller number with the
-// race detector, which slows the relay and NATS down severalfold.
+// Backlog returns how many messages to enqueue so that a test can interrupt the relay before the backlog is drained. It returns n,
+// or 40% of n under the race detector, which makes the relay and NATS several times slower.
 func Backlog(n int) int {
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		return n * 2 / 5
