@@ -31,6 +31,9 @@ func (p *performance) finish(ctx context.Context) error {
 		if slices.ContainsFunc(p.endpoint.recorded(), func(c call) bool {
 			return retryAfter[c.outcome] > 0 && p.byID[c.id] != nil && !final(p.byID[c.id].ending())
 		}) {
+			if p.retriedAll.IsZero() {
+				p.retriedAll = time.Now()
+			}
 			if err := p.run(ctx, "retry", "--all", "--yes"); err != nil && !errors.As(err, new(*exec.ExitError)) {
 				return err
 			}

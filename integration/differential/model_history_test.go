@@ -14,6 +14,8 @@ type history struct {
 	events []event
 	lives  []life
 	looks  []look
+	// retriedAll is when the test first ran jetbox retry --all to finish the remaining jobs, or zero if it has not.
+	retriedAll time.Time
 }
 
 // span is a period of machine time.

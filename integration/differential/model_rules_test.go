@@ -232,6 +232,7 @@ func staysCancelledOrPaused(h *history, report reporter) {
 				}
 			}
 			if before := j.runs[max(i-1, 0)]; i > 0 && before.outcome == snoozed && r.began.Sub(before.ended) < retryAfter[snoozed]-slack &&
+				(h.retriedAll.IsZero() || r.began.Before(h.retriedAll)) &&
 				!h.crashed(before.span) && !h.happened(span{before.from, r.from}, nil, retry, redrive, stopProcess, passDays) {
 				report("a job starts during its snooze", j)
 			}
