@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -17,21 +18,29 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// The steps are those of docs/upgrade.md.
+// This test is not parallel, because it limits how long a migration blocks INSERTs, and other tests can slow a migration down tenfold.
+// The first release has the longest migration step, and the latest release has the strictest limit.
 func TestUpgrade_LosesDoublesAndRefusesNothingUnderLoad(t *testing.T) {
-	t.Parallel()
 	releases := testenv.Releases(t, "..")
-	for i, release := range releases {
-		t.Run(release, func(t *testing.T) {
-			last, next := labsOfTwoVersions(t, release)
-			upgrade(t, last, next, i == len(releases)-1, i < firstWithCursors)
-		})
+	for _, release := range []string{releases[0], releases[len(releases)-1]} {
+		t.Run(release, func(t *testing.T) { upgrade(t, release) })
 	}
 }
 
-// upgrade runs daemons of both versions at the same time if together is true. Only those of the latest release support that.
-// locksOutbox says that the migration is known to need a lock on the outbox.
-func upgrade(t *testing.T, last, next *lab, together, locksOutbox bool) {
+func TestUpgrade_FromTheOtherReleasesLosesDoublesAndRefusesNothing(t *testing.T) {
+	t.Parallel()
+	releases := testenv.Releases(t, "..")
+	for _, release := range releases[1 : len(releases)-1] {
+		t.Run(release, func(t *testing.T) { upgrade(t, release) })
+	}
+}
+
+// upgrade follows the steps of docs/upgrade.md while an application enqueues jobs.
+func upgrade(t *testing.T, release string) {
+	releases := testenv.Releases(t, "..")
+	together := release == releases[len(releases)-1] // only these daemons can run beside the new ones
+	locksOutbox := slices.Index(releases, release) < firstWithCursors
+	last, next := labsOfTwoVersions(t, release)
 	broker := testenv.NATSURL(t)
 	relay := last.start("relay", "last-relay", broker)
 	last.address(relay) // it has made the stream
@@ -123,7 +132,7 @@ func labsOfTwoVersions(t *testing.T, release string) (last, next *lab) {
 	empty.verb("migrate", "up")
 	last = newLabOn(t, db, testenv.NATSURL(t))
 	successor := *last
-	last.binary = binary
+	last.binary, successor.binary = binary, testenv.Jetbox(t)
 	return last, &successor
 }
 
