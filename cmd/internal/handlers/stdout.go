@@ -10,8 +10,9 @@ import (
 
 // startAndCopyStdout starts cmd, and copies its output to cmd.Stdout. The caller must call finish after cmd has exited.
 //
-// A process that cmd has left behind may keep the pipe open, so finish waits for only about a second. It waits in many short steps,
-// because a single timeout, such as cmd.WaitDelay, can expire while this process is stalled, and the unread result would be lost.
+// A process that cmd has left behind may keep the pipe open, so finish waits for only about a second. The output that is still in the
+// pipe is then copied too, whereas cmd.WaitDelay would discard it. Windows lacks that last step, so finish waits in many short
+// intervals, which a single stall of this process cannot use up.
 func startAndCopyStdout(cmd *exec.Cmd) (finish func(), err error) {
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -20,7 +21,9 @@ func startAndCopyStdout(cmd *exec.Cmd) (finish func(), err error) {
 	out, copied := cmd.Stdout, make(chan struct{})
 	go func() {
 		defer close(copied)
-		_, _ = io.Copy(out, r) // fails if finish closes the pipe
+		if _, err := io.Copy(out, r); err != nil { // finish has interrupted it
+			copyBuffered(out, r)
+		}
 		_ = r.Close()
 	}()
 	cmd.Stdout = w
@@ -34,7 +37,9 @@ func startAndCopyStdout(cmd *exec.Cmd) (finish func(), err error) {
 			case <-time.After(50 * time.Millisecond):
 			}
 		}
-		_ = r.Close()
+		if r.SetReadDeadline(time.Now()) != nil { // pipes have no deadlines on Windows
+			_ = r.Close()
+		}
 		<-copied
 	}, err
 }
