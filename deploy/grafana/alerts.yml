@@ -9,7 +9,7 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: No relay is publishing. Messages stay in the outbox, and none are lost.
+          summary: No relay is publishing. Jobs stay in the outbox, and none are lost.
           description: Run jetbox status. If the relay is paused, run jetbox resume relay. If no relay is running, start one. Otherwise check the relay's log.
           runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
@@ -18,7 +18,7 @@ groups:
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "The oldest message has been waiting in the outbox for {{ $value | humanizeDuration }}."
+          summary: "The oldest job has been waiting in the outbox for {{ $value | humanizeDuration }}."
           description: Run jetbox status and jetbox doctor. A stream may be full because its workers are slow or stopped, or NATS may have run out of disk space and need a restart.
           runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
@@ -27,7 +27,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value }} messages{{ with $labels.subject }} on {{ . }}{{ end }} are waiting for their turn, and the backlog has not shrunk in half an hour."
+          summary: "{{ $value }} jobs{{ with $labels.subject }} on {{ . }}{{ end }} are waiting for their turn, and the backlog has not shrunk in half an hour."
           description: Run jetbox status. A dead letter may be blocking its key, or the subject's limit may be too low for the incoming rate.
           runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
@@ -75,7 +75,7 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: No worker is running, or Prometheus cannot reach any. Messages stay in NATS, and none are lost.
+          summary: No worker is running, or Prometheus cannot reach any. Jobs stay in NATS, and none are lost.
           description: Start a worker. If workers are running, check that Prometheus scrapes their /metrics.
           runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
@@ -87,7 +87,7 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} messages are waiting for the consumer {{ $labels.consumer }} of {{ $labels.stream }}, and its workers are not finishing any."
+          summary: "{{ $value }} jobs are waiting for the consumer {{ $labels.consumer }} of {{ $labels.stream }}, and its workers are not finishing any."
           description: "Run jetbox status. If the consumer is paused, run jetbox resume consumer. Otherwise check the workers' logs: Postgres may be unreachable, or a handler may be hanging."
           runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
@@ -99,6 +99,6 @@ groups:
           or (inbox_processed_messages_total{outcome="dead"} unless inbox_processed_messages_total{outcome="dead"} offset 10m)
         labels: {severity: ticket}
         annotations:
-          summary: "Messages{{ with $labels.subject }} on {{ . }}{{ end }} have become dead letters and need attention."
+          summary: "Jobs{{ with $labels.subject }} on {{ . }}{{ end }} have become dead letters and need attention."
           description: Run jetbox dead list to see the errors. Fix the cause, then run jetbox dead redrive --all, or jetbox dead discard --all --yes.
           runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
