@@ -32,7 +32,7 @@ func hearProgress(ctx context.Context, cmd *exec.Cmd) (quiet func(), err error) 
 	cmd.ExtraFiles = []*os.File{w}
 	var hearing sync.WaitGroup
 	hearing.Go(func() {
-		for line := range lines(r) {
+		for line := range lines(draining(r)) {
 			cursor, isCursor := strings.CutPrefix(line, "cursor=")
 			if !isCursor {
 				percent, note := readProgress(line)

@@ -21,9 +21,7 @@ func startAndCopyStdout(cmd *exec.Cmd) (finish func(), err error) {
 	out, copied := cmd.Stdout, make(chan struct{})
 	go func() {
 		defer close(copied)
-		if _, err := io.Copy(out, r); err != nil { // finish has interrupted it
-			copyBuffered(out, r)
-		}
+		_, _ = io.Copy(out, draining(r)) // fails if finish closes the pipe
 		_ = r.Close()
 	}()
 	cmd.Stdout = w
