@@ -18,8 +18,9 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// This test is not parallel, because it limits how long a migration blocks INSERTs, and other tests can slow a migration down tenfold.
-// The first release has the longest migration step, and the latest release has the strictest limit.
+// This test does not run in parallel, because it checks how long a migration blocks INSERTs, and other tests can slow a migration down
+// tenfold. The upgrade from the first release has the longest migration step, and the upgrade from the latest release has the strictest
+// time limit.
 func TestUpgrade_LosesDoublesAndRefusesNothingUnderLoad(t *testing.T) {
 	releases := testenv.Releases(t, "..")
 	for _, release := range []string{releases[0], releases[len(releases)-1]} {
@@ -38,7 +39,7 @@ func TestUpgrade_FromTheOtherReleasesLosesDoublesAndRefusesNothing(t *testing.T)
 // upgrade follows the steps of docs/upgrade.md while an application enqueues jobs.
 func upgrade(t *testing.T, release string) {
 	releases := testenv.Releases(t, "..")
-	together := release == releases[len(releases)-1] // only these daemons can run beside the new ones
+	together := release == releases[len(releases)-1] // only the latest release's daemons can run alongside the new ones
 	locksOutbox := slices.Index(releases, release) < firstWithCursors
 	last, next := labsOfTwoVersions(t, release)
 	broker := testenv.NATSURL(t)

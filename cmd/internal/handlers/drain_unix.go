@@ -10,8 +10,8 @@ import (
 	"syscall"
 )
 
-// draining returns a reader that reads pipe until its deadline has passed, and then ends with the data that is still in the pipe.
-// A plain Read would lose that data, which matters if the reading thread was stalled.
+// draining returns a reader that reads from pipe until the read deadline passes, and then returns any data left in the pipe,
+// followed by EOF. A plain Read fails after the deadline, so a stalled thread would lose the data that it had not read yet.
 func draining(pipe *os.File) io.Reader { return &drainingReader{pipe: pipe} }
 
 type drainingReader struct {
