@@ -37,7 +37,7 @@ test: ## run the quick tests against real servers (about three minutes on two co
 	@$(GOTEST) --jsonfile $(QUICK_LOG) --hide-summary=skipped --packages="$(filter-out $(SLOW),$(ALL))" -- $(TESTFLAGS) -short -timeout 15m -p 3 -parallel 4
 
 .PHONY: test-slow test-rest test-race test-systems
-test-slow: test-rest test-race test-systems ## run all tests, with the race detector for the relay and the worker (about 35 minutes on two cores)
+test-slow: test-rest test-race test-systems ## run all tests, with the race detector for the relay and the worker (35 to 50 minutes on two cores)
 
 test-rest: test
 	@$(GOTEST) --packages="$(filter $(call skipped,Package),$(filter-out $(CORE),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 2 -parallel 4 \
