@@ -10,7 +10,7 @@ import (
 
 // startAndCopyStdout starts cmd, and copies its output to cmd.Stdout. The caller must call finish after cmd has exited.
 //
-// A process that cmd has left behind may keep the pipe open, so finish waits for only about a second. It then drains the remaining
+// A background process started by cmd may keep the pipe open, so finish waits for only about a second. It then drains the remaining
 // output from the pipe, whereas cmd.WaitDelay would discard that output. Because the pipe is not drained on Windows, the wait is split
 // into many short intervals, so that a single stall of this process cannot use up the whole timeout.
 func startAndCopyStdout(cmd *exec.Cmd) (finish func(), err error) {

@@ -20,7 +20,7 @@ type stalledWriter struct {
 func (w *stalledWriter) Write(p []byte) (int, error) {
 	if w.got == "" {
 		w.stdin.Close()
-		time.Sleep(2 * time.Second)
+		time.Sleep(2 * time.Second) // longer than the one-second wait in startAndCopyStdout
 	}
 	w.got += string(p)
 	return len(p), nil
