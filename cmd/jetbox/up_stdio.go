@@ -16,6 +16,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
 	"github.com/jetboxhq/jetbox/cmd/internal/handlers"
+	"github.com/jetboxhq/jetbox/internal/capacity"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
@@ -65,9 +66,10 @@ func (c upCommand) runForParent(ctx context.Context, w console) (err error) {
 	// Without its parent, the process exits as in a crash, so that the next worker finds out which job is to blame. Failing the calls
 	// would use up the attempts of innocent jobs, and returning them would retry a job that kills the parent forever.
 	crash := func(cause error) { os.Exit(report(w, errors.Join(cause, os.RemoveAll(temporary)))) }
-	running, stop := context.WithCancel(ctx)
+	limit := parentsCapacity(hello, file)
+	running, stop := context.WithCancel(capacity.With(ctx, limit))
 	defer stop()
-	go func() { crash(pipe.Listen(stop)) }()
+	go func() { crash(pipe.Listen(stop, limit)) }()
 	go func() { // a process that the parent has forked may keep standard input open
 		for os.Getppid() == parent {
 			time.Sleep(200 * time.Millisecond)
@@ -88,6 +90,20 @@ func (c upCommand) runForParent(ctx context.Context, w console) (err error) {
 		return wait.UnlessDone(running, err)
 	}
 	return c.runWith(running, w, s)
+}
+
+// parentsCapacity returns the limit for the handlers that the parent runs, or nil if it has declared none.
+func parentsCapacity(hello handlers.Hello, file config.File) *capacity.Limit {
+	if hello.Capacity == nil {
+		return nil
+	}
+	var subjects []string
+	for _, h := range file.Worker.Handlers {
+		if h.InParent {
+			subjects = append(subjects, h.Subject)
+		}
+	}
+	return capacity.New(*hello.Capacity, subjects)
 }
 
 // usualAddress returns an HTTP address that is the same at each start of a worker. Its port is below the range that operating systems

@@ -14,9 +14,11 @@ import (
 	"unicode/utf8"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/capacity"
 	"github.com/jetboxhq/jetbox/internal/failure"
 	"github.com/jetboxhq/jetbox/internal/progress"
 	"github.com/jetboxhq/jetbox/internal/tracing"
+	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 // pipeProtocol is the version of the protocol in docs/stdio.md.
@@ -69,6 +71,7 @@ type pipeReply struct {
 	Percent   *float64        `json:"percent"`
 	Note      string          `json:"note"`
 	Cursor    string          `json:"cursor"`
+	Capacity  int             `json:"capacity"`
 }
 
 // exception is an error that a handler in another language has raised.
@@ -84,6 +87,7 @@ type Hello struct {
 	Config    json.RawMessage `json:"config"`
 	Database  string          `json:"database"`  // identifies the database that the parent's handlers use; may be empty
 	Variables []string        `json:"variables"` // the environment variables that were set for jetbox, rather than inherited
+	Capacity  *int            `json:"capacity"`  // how many jobs the parent can run at once in all queues together; nil is unlimited
 }
 
 // OpenPipe reads the parent's first line.
@@ -102,9 +106,10 @@ func OpenPipe(in io.Reader, out io.Writer) (*Pipe, Hello, error) {
 	return p, hello, nil
 }
 
-// Listen passes the parent's replies to their calls, and calls stop when the parent asks for a shutdown. It returns when the input has
-// ended or has violated the protocol. The calls in flight then never return, so the process must exit.
-func (p *Pipe) Listen(stop func()) error {
+// Listen passes the parent's replies to their calls, and its capacity to limit, which is nil if the first line had none. It calls stop when
+// the parent asks for a shutdown. It returns when the input has ended or has violated the protocol. The calls in flight then never return,
+// so the process must exit.
+func (p *Pipe) Listen(stop func(), limit *capacity.Limit) error {
 	for n := 2; ; n++ {
 		line, err := p.in.ReadBytes('\n')
 		if err != nil {
@@ -114,9 +119,17 @@ func (p *Pipe) Listen(stop func()) error {
 		if json.Unmarshal(line, &r) != nil { // its error could quote a result
 			return fmt.Errorf("line %d of standard input is not a JSON object with the fields of protocol %d", n, pipeProtocol)
 		}
-		if r.Type == "stop" {
+		switch {
+		case r.Type == "stop":
 			stop()
-		} else if err := p.dispatch(r); err != nil {
+		case r.Type == "capacity" && limit == nil:
+			err = errors.New(`the capacity can change only if the first line has a "capacity"`)
+		case r.Type == "capacity":
+			limit.Resize(r.Capacity)
+		default:
+			err = p.dispatch(r)
+		}
+		if err != nil {
 			return fmt.Errorf("line %d of standard input: %w", n, err)
 		}
 	}
@@ -150,7 +163,7 @@ func (p *Pipe) dispatch(r pipeReply) error {
 		delete(p.calls, r.Call)
 		c.ended <- r
 	default:
-		return errors.New("the type must be started, progress, cursor, done, declined, snooze, deferred, failed or stop")
+		return errors.New("the type must be started, progress, cursor, done, declined, snooze, deferred, failed, capacity or stop")
 	}
 	return nil
 }
@@ -199,7 +212,7 @@ func (p *Pipe) call(ctx context.Context, job pipeJob) pipeReply {
 
 	// The timeout counts from the start of the job, so that a parent with a blocked event loop does not fail the jobs that it has not read yet.
 	var timedOut <-chan time.Time
-	for done, reason := ctx.Done(), ""; ; {
+	for cancelled, reason := wait.Untimed(ctx).Done(), ""; ; {
 		select {
 		case r := <-c.ended:
 			return r
@@ -207,8 +220,8 @@ func (p *Pipe) call(ctx context.Context, job pipeJob) pipeReply {
 			timedOut = time.After(timeout - time.Since(at))
 		case <-timedOut:
 			reason = "timeout"
-		case <-done:
-			if done = nil; errors.Is(ctx.Err(), context.Canceled) {
+		case <-cancelled:
+			if cancelled = nil; errors.Is(wait.Untimed(ctx).Err(), context.Canceled) {
 				reason = "cancelled"
 			}
 		}

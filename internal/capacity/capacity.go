@@ -1,0 +1,73 @@
+// Package capacity limits the concurrent calls of handlers that are in different queues but share a resource, such as the child
+// processes of a worker for Python. A job that finds no room stays in its queue, from which another worker can take it.
+package capacity
+
+import (
+	"context"
+	"slices"
+	"sync"
+)
+
+// Waiter is a queue that has been refused a call.
+type Waiter interface {
+	// Wake tells the queue to try again.
+	Wake()
+}
+
+// Limit is safe for concurrent use. A nil Limit is unlimited.
+type Limit struct {
+	subjects []string
+
+	mu            sync.Mutex
+	size, running int
+	waiters       []Waiter // in the order in which they were refused, so that queues take turns
+}
+
+// New returns a limit of size calls for the handlers of subjects.
+func New(size int, subjects []string) *Limit { return &Limit{size: size, subjects: subjects} }
+
+type key struct{}
+
+// With returns a context in which a worker obeys l.
+func With(ctx context.Context, l *Limit) context.Context { return context.WithValue(ctx, key{}, l) }
+
+// From returns the limit in ctx, or nil.
+func From(ctx context.Context) *Limit {
+	l, _ := ctx.Value(key{}).(*Limit)
+	return l
+}
+
+// Enter admits a call of the handler for subject, and returns an idempotent function that ends the call. If there is no room, it returns
+// nil, and wakes w later.
+func (l *Limit) Enter(subject string, w Waiter) (leave func()) {
+	if l == nil || !slices.Contains(l.subjects, subject) {
+		return func() {}
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.running >= l.size {
+		if !slices.Contains(l.waiters, w) {
+			l.waiters = append(l.waiters, w)
+		}
+		return nil
+	}
+	l.running++
+	return sync.OnceFunc(func() { l.change(func() { l.running-- }) })
+}
+
+// Resize changes the limit. It does not affect the calls that are running.
+func (l *Limit) Resize(size int) { l.change(func() { l.size = size }) }
+
+// change calls apply, and then wakes waiters for as long as there is room.
+func (l *Limit) change(apply func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	apply()
+	for l.running < l.size && len(l.waiters) > 0 {
+		w := l.waiters[0]
+		l.waiters = slices.Delete(l.waiters, 0, 1)
+		l.mu.Unlock() // Wake calls Enter
+		w.Wake()
+		l.mu.Lock()
+	}
+}
