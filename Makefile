@@ -109,7 +109,7 @@ picture: ## regenerate docs/dashboard.png from sample data
 build: ## build bin/jetbox
 	CGO_ENABLED=0 go build -trimpath -ldflags='-s -w' -o bin/jetbox ./cmd/jetbox
 
-record: build ## record the interface and schema of a release, for compatibility tests (VERSION=v0.1.0)
+record: build ## record the interfaces and the schema of a release, for compatibility tests (VERSION=v0.1.0)
 	deploy/record "$(VERSION)"
 
 release: ## build archives for Linux, macOS and Windows, an SBOM and checksums in dist/

@@ -36,37 +36,31 @@ func TestPackages_RunTheirExamplesWhenInstalledIntoEmptyProjects(t *testing.T) {
 	t.Parallel()
 	dist := pack(t, testenv.Jetbox(t), "--platforms", runtime.GOOS+"/"+runtime.GOARCH)
 	npmInstall := "npm install " + dist + "/npm/*.tgz"
-	t.Run("Node", func(t *testing.T) {
-		t.Parallel()
-		d := newProject(t)
-		d.env = append(d.env, "JETBOX_CLONE="+filepath.Dir(dist))
-		d.follow("../packages/node/README.md", "Get started", func(code string) string { return code })
-		d.shell("npx tsc --noEmit --strict --module nodenext --skipLibCheck --types node *.ts")
-	})
-	const readme, released = "../packages/python/README.md", "released/python/77c75df.md"
-	for _, c := range []struct {
-		name, page, heading string
-		lts                 bool
-	}{
-		{"Django", readme, "Django", false},
-		{"Django 5.2", readme, "Django", true},
-		{"SQLAlchemy", readme, "SQLAlchemy and psycopg", false},
-		{"released Django", released, "Django", false},
-		{"released SQLAlchemy", released, "SQLAlchemy and psycopg", false},
-	} {
-		t.Run(c.name, func(t *testing.T) {
+	for name, blocks := range quickStarts(t, "node", "Get started") {
+		t.Run("Node/"+name, func(t *testing.T) {
 			t.Parallel()
-			interpreter, tasks := python, "django.tasks"
-			if c.lts {
-				interpreter, tasks = ltsPython(t), "django_tasks"
-			}
-			d, venv := newProject(t), t.TempDir()
-			mustExecute(t, d.dir, nil, interpreter, "-m", "venv", "--without-pip", "--system-site-packages", venv) // which have pip and the frameworks
-			d.env = append(d.env, "PATH="+venv+"/bin:"+os.Getenv("PATH"), "JETBOX_CLONE="+filepath.Dir(dist))
-			offline := "python -m pip install --no-index --find-links " + dist + "/pypi"
-			d.follow(c.page, c.heading, strings.NewReplacer("pip install", offline, "[binary]", "", "django.tasks", tasks).Replace)
+			d := newProject(t)
+			d.env = append(d.env, "JETBOX_CLONE="+filepath.Dir(dist))
+			d.follow(blocks, func(code string) string { return code })
+			d.shell("npx tsc --noEmit --strict --module nodenext --skipLibCheck --types node *.ts")
 		})
 	}
+	followInPython := func(t *testing.T, blocks [][]string, interpreter, tasks string) {
+		t.Parallel()
+		d, venv := newProject(t), t.TempDir()
+		mustExecute(t, d.dir, nil, interpreter, "-m", "venv", "--without-pip", "--system-site-packages", venv) // which have pip and the frameworks
+		d.env = append(d.env, "PATH="+venv+"/bin:"+os.Getenv("PATH"), "JETBOX_CLONE="+filepath.Dir(dist))
+		offline := "python -m pip install --no-index --find-links " + dist + "/pypi"
+		d.follow(blocks, strings.NewReplacer("pip install", offline, "[binary]", "", "django.tasks", tasks).Replace)
+	}
+	for _, heading := range []string{"Django", "SQLAlchemy and psycopg"} {
+		for name, blocks := range quickStarts(t, "python", heading) {
+			t.Run(heading+"/"+name, func(t *testing.T) { followInPython(t, blocks, python, "django.tasks") })
+		}
+	}
+	t.Run("Django 5.2", func(t *testing.T) {
+		followInPython(t, quickStarts(t, "python", "Django")["README.md"], ltsPython(t), "django_tasks")
+	})
 	t.Run("examples/drizzle", func(t *testing.T) {
 		t.Parallel()
 		d, port := newProject(t), testenv.FreePort(t)
@@ -108,19 +102,36 @@ func (d *deployment) shell(script string) {
 // codeBlock matches a block's language, the file that its first line may name, and the rest.
 var codeBlock = regexp.MustCompile("(?s)```(\\w+)\n(?:(?://|#) (\\S+)\n)?(.*?)```")
 
-// follow does what a section of a package's README says. The section's last block starts a worker, which must send a receipt.
-func (d *deployment) follow(page, heading string, adapt func(code string) string) {
+// quickStarts returns the code blocks under a heading in a package's README, and in each recorded release in which they differ.
+// The keys are the names of the files.
+func quickStarts(t *testing.T, language, heading string) map[string][][]string {
+	t.Helper()
+	released, err := filepath.Glob("released/" + language + "/*.md")
+	if err != nil || len(released) == 0 {
+		t.Fatalf("found the released READMEs %q: %v", released, err)
+	}
+	starts, seen := map[string][][]string{}, map[string]bool{}
+	for _, page := range append([]string{"../packages/" + language + "/README.md"}, released...) {
+		readme, err := os.ReadFile(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, section, _ := strings.Cut(string(readme), "\n## "+heading+"\n")
+		section, _, _ = strings.Cut(section, "\n## ")
+		blocks := codeBlock.FindAllStringSubmatch(section, -1)
+		if len(blocks) < 2 {
+			t.Fatalf("the section %q of %s has %d blocks of code", heading, page, len(blocks))
+		}
+		if code := fmt.Sprint(blocks); !seen[code] {
+			seen[code], starts[filepath.Base(page)] = true, blocks
+		}
+	}
+	return starts
+}
+
+// follow does what the code blocks of a quick start say. The last block starts a worker, which must send a receipt.
+func (d *deployment) follow(blocks [][]string, adapt func(code string) string) {
 	d.t.Helper()
-	readme, err := os.ReadFile(page)
-	if err != nil {
-		d.t.Fatal(err)
-	}
-	_, section, _ := strings.Cut(string(readme), "\n## "+heading+"\n")
-	section, _, _ = strings.Cut(section, "\n## ")
-	blocks := codeBlock.FindAllStringSubmatch(section, -1)
-	if len(blocks) < 2 {
-		d.t.Fatalf("the section %q has %d blocks of code", heading, len(blocks))
-	}
 	for _, block := range blocks[:len(blocks)-1] {
 		if language, file, code := block[1], block[2], adapt(block[3]); language == "sh" {
 			d.shell(code)

@@ -12,8 +12,7 @@ import (
 )
 
 // unusedByTheLatestRelease lists the functions that the latest release has only for the daemons of the release before it.
-const unusedByTheLatestRelease = `ARRAY['jetbox.pauses(text, text)', 'jetbox.set_pause(text, text, timestamptz, text[])',
-	'jetbox.adopt_pause(text, text, timestamptz, text[])', 'jetbox.unhandled_pause(text, text)', 'jetbox.pause_subjects(jetbox.consumer)']`
+const unusedByTheLatestRelease = `ARRAY[]`
 
 // A function that waits for a lock of the migration continues afterwards with its old body, and may call any other function.
 func TestUp_KeepsEveryFunctionOfTheLatestReleaseCallable(t *testing.T) {
