@@ -98,7 +98,7 @@ func overtakeSuspect(t *testing.T, rule outbox.Rule) (_ deployment, release func
 		return nil, nil
 	}))
 	const suspectSQL = `WITH job AS (INSERT INTO jetbox.outbox (subject, payload) VALUES ($1, '2') RETURNING message_id)
-		INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error) SELECT message_id, 'w', 1, $2 FROM job`
+		INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, kind, error) SELECT message_id, 'w', 1, 'suspected', $2 FROM job`
 	d.exec(suspectSQL, "jobs.slow", deadletter.Uncounted)
 	await(t, d.db, "1", `SELECT count(*) FROM jetbox.at_work`)
 	d.exec(suspectSQL, "jobs.a", deadletter.Uncounted)

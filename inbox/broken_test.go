@@ -153,7 +153,7 @@ func TestWorker_ResumesTheMessagesThatItsPredecessorHasDeferredEvenIfItConnectsL
 	e.exec(`WITH deferred AS (
 			INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, due_at)
 			VALUES (1, jetbox.uuidv7(), '', '', $1, '1', now() + interval '1 hour') RETURNING message_id, due_at)
-		INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'old', 0, 'broken', due_at FROM deferred`, e.subject("n"))
+		INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, kind, error, retry_at) SELECT message_id, 'old', 0, 'deferred', 'broken', due_at FROM deferred`, e.subject("n"))
 	elected := time.Now().Add(2500 * time.Millisecond)
 	e.startOn(e.db, func() (*nats.Conn, error) {
 		<-time.After(time.Until(elected))
@@ -200,7 +200,7 @@ func TestWorker_DefersNewMessagesIfTheirHandlerWasBrokenBeforeARestart(t *testin
 	e := newEnv(t)
 	cfg := e.config()
 	cfg.MaxAttempts = 1
-	e.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at, job_subject) VALUES (gen_random_uuid(), $1, 0, $2, now(), $3)`,
+	e.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, kind, error, retry_at, job_subject) VALUES (gen_random_uuid(), $1, 0, 'deferred', $2, now(), $3)`,
 		cfg.Consumer, errTest.Error(), e.subject("n"))
 	e.publish("n", `1`)
 	e.start(cfg, inbox.HandleTx(e.subject("n"), func(context.Context, pgx.Tx, inbox.Message[[]byte]) (none, error) { return none{}, errTest }))

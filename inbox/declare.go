@@ -17,7 +17,7 @@ import (
 // c. scope is the value that FilterSubjects had before that.
 func (c WorkerConfig) declaration(handlers []Handler, scope []string) store.Declaration {
 	d := store.Declaration{
-		Stream: c.Stream, Program: c.Consumer, Scope: scope, Fallback: c.Fallback, ReadsPauses: true,
+		Stream: c.Stream, Program: c.Consumer, Scope: scope, Fallback: c.Fallback,
 		AckWait: store.Interval(c.AckWait), Timeout: store.Interval(c.UnhandledTimeout),
 	}
 	if len(scope) == 0 {

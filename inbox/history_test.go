@@ -41,7 +41,7 @@ func TestWorker_DoesNotStartAMessageWhoseRecordedAttemptIsStillRunning(t *testin
 	t.Parallel()
 	e := newEnv(t)
 	id := e.publish("n", "")
-	e.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error) VALUES ($1, 'w', 1, 'the worker died, or lost Postgres, during this attempt')`, id)
+	e.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, kind, error) VALUES ($1, 'w', 1, 'crashed', 'the worker died, or lost Postgres, during this attempt')`, id)
 	e.exec(`INSERT INTO jetbox.running (message_id, consumer, subject, worker, attempt, expires_at) VALUES ($1, 'w', 'n', 'other', 1, now() + interval '1 hour')`, id)
 	e.startReady(e.db, e.config(), e.effect("n"))
 	testenv.Eventually(t, "a redelivery", func() bool { return e.consumerInfo().NumRedelivered > 0 })

@@ -400,7 +400,7 @@ func TestWorker_RunsOtherCallsWhileSuspectsWaitForEachOther(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
 	for range 3 {
-		e.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error) VALUES ($1, 'w', 1, $2)`, e.publish("call", "suspect"), deadletter.Uncounted)
+		e.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, kind, error) VALUES ($1, 'w', 1, 'suspected', $2)`, e.publish("call", "suspect"), deadletter.Uncounted)
 	}
 	e.publish("call", "healthy")
 	cfg, healthyRan := e.config(), make(chan struct{})
@@ -492,8 +492,8 @@ func TestWorker_RunsOneSuspectAtATime(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
 	for range 6 {
-		e.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error)
-			VALUES ($1, 'w', 1, 'the worker died, or lost Postgres, during this attempt')`, e.publish("call", ""))
+		e.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, kind, error)
+			VALUES ($1, 'w', 1, 'crashed', 'the worker died, or lost Postgres, during this attempt')`, e.publish("call", ""))
 	}
 	var inside, most, second atomic.Int32
 	e.start(e.config(), inbox.Handle(e.subject("call"), func(_ context.Context, m inbox.Message[[]byte]) (none, error) {

@@ -3,7 +3,6 @@ package migrations_test
 import (
 	"testing"
 
-	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
@@ -168,24 +167,5 @@ func TestPauseQueue_LeavesTheSubjectsOfOtherStreamsAlone(t *testing.T) {
 		WHERE jetbox.paused_until(s, '') = jetbox.queue_paused_until('MAIL', 'mailer')`)
 	if want := "mail.send mail.a.b sms.send fax.a"; got != want {
 		t.Errorf("the paused subjects are %s, want %s", got, want)
-	}
-}
-
-func TestFailedAttempt_GetsItsKindIfAWorkerOfSchema201WritesIt(t *testing.T) {
-	t.Parallel()
-	db := testenv.Database(t)
-	const writeSQL = `INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error) VALUES (jetbox.first_id('2027-01-01'), 'w', $1, $2)
-		ON CONFLICT ON CONSTRAINT failed_attempt_pkey DO UPDATE SET error = excluded.error RETURNING kind`
-	for _, want := range []deadletter.Attempt{
-		{Attempt: -1, Kind: deadletter.Snoozed},
-		{Attempt: 0, Kind: deadletter.Deferred},
-		{Attempt: 1, Kind: deadletter.Suspected, Error: deadletter.Uncounted},
-		{Attempt: 1, Kind: deadletter.Crashed, Error: deadletter.Unfinished},
-		{Attempt: 1, Kind: deadletter.Disconnected, Error: deadletter.Unfinished + ": EOF"},
-		{Attempt: 1, Kind: deadletter.Failed, Error: "down"},
-	} {
-		if got := ask[deadletter.Kind](t, db, writeSQL, want.Attempt, want.Error); got != want.Kind {
-			t.Errorf("attempt %d with the error %q has the kind %s, want %s", want.Attempt, want.Error, got, want.Kind)
-		}
 	}
 }

@@ -282,7 +282,7 @@ func TestProbe_ReachesMessagesBehindABacklog(t *testing.T) {
 		must(t, db, `CREATE TABLE older AS SELECT message_id FROM jetbox.waiting`)
 		backlog(t, db, newer, "", "", key)
 		must(t, db, `UPDATE jetbox.waiting SET due_at = now() + interval '1 hour';
-			INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'w', 0, 'failed', due_at FROM jetbox.waiting`)
+			INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, kind, error, retry_at) SELECT message_id, 'w', 0, 'deferred', 'failed', due_at FROM jetbox.waiting`)
 		must(t, db, `SET LOCAL ROLE jetbox_worker; SELECT setseed(0); SELECT jetbox.probe('w', '^jobs[.]a$', 40, true)`)
 		must(t, db, giveTurnsSQL)
 		const probedSQL = hasTurnSQL + ` AND message_id IN (SELECT message_id FROM jetbox.failed_attempt WHERE retried_at > failed_at)`

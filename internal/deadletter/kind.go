@@ -21,7 +21,7 @@ func (k Kind) IsDeferral() bool { return k == Deferred || k == Blocked }
 // IsSuspect reports whether the job may have crashed its worker, or broken its connection to Postgres.
 func (k Kind) IsSuspect() bool { return k == Suspected || k == Crashed || k == Disconnected }
 
-// The errors of attempts that are recorded before they start. Workers of schema 201 depend on this wording.
+// The errors of attempts that are recorded before they start.
 const (
 	// Unfinished is the error for the kind Crashed.
 	Unfinished = "the worker died, or lost Postgres, during this attempt"

@@ -56,8 +56,8 @@ func direct(ctx context.Context) dialer {
 	}
 }
 
-// fallBack connects through a tunnel after the direct route has failed. A leader of schema version 201 may have no certificate,
-// and the token must never pass through Postgres without TLS.
+// fallBack connects through a tunnel after the direct route has failed. It refuses a leader without a certificate,
+// because the token must never pass through Postgres without TLS.
 func (a address) fallBack(failed error, tunneled dialer, name, inboxPrefix string, more []nats.Option) (*nats.Conn, error) {
 	if a.Certificate == "" {
 		return nil, failed

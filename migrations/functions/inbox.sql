@@ -57,7 +57,6 @@ $$;
 --   dead      the message is a dead letter
 --   last KIND an attempt has failed or was deferred. KIND, attempt and error describe the latest one. failing_for is the time since the first
 --             failure or deferral after the latest snooze, and failure_span the time from then to the latest failure.
---   tried     the same without the kind, for workers of schema 201
 --   crashes   attempt is the number of crashes that have counted as attempts
 --   scheduled a retry was scheduled after the attempt with the given number
 --   retried   an immediate retry has been requested since then. failing_for is the age of that request.
@@ -96,7 +95,7 @@ BEGIN
 			THEN NOT jetbox.inbox_covers(jetbox.inbox_day(k.id)) END;
 	END IF;
 	IF exist.attempts THEN
-		RETURN QUERY SELECT k.id, unnest(ARRAY['last ' || last.kind, 'tried']), last.attempt, last.error, '', coalesce(clock_timestamp() - first.at, '0'),
+		RETURN QUERY SELECT k.id, 'last ' || last.kind, last.attempt, last.error, '', coalesce(clock_timestamp() - first.at, '0'),
 			CASE WHEN last.kind IN ('deferred', 'blocked') THEN '0' ELSE greatest(last.failed_at - first.at, '0') END
 		FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
 			SELECT f.attempt, f.kind, f.error, f.failed_at FROM jetbox.failed_attempt f

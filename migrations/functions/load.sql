@@ -7,8 +7,8 @@
 --   later      its next attempt is more than long_delay away; failing_for is the remaining time
 --   postponed  its next attempt is not due, and the message is waiting in Postgres
 --
--- A row of the kind forgotten means that the inbox cannot tell whether the message has been processed. The arguments "days" and "unfinished"
--- are ignored.
+-- A row of the kind forgotten means that the inbox cannot tell whether the message has been processed. The arguments "days", "unfinished"
+-- and "cause" are ignored.
 --
 -- An attempt whose failure is recorded has ended, even if it is still listed as running. An attempt that was only recorded in advance
 -- has not ended. A worker records a call's outcome before it stops listing the call,
@@ -16,20 +16,15 @@
 --
 -- Most messages are new, so the function first checks, in a single statement, which of its queries might return rows.
 --
--- The function has its own settings, so that the worker need not change those of its transaction. If cause is not NULL, it is recorded as
--- the cause of the messages that the transaction enqueues.
+-- The function has its own settings, so that the worker need not change those of its transaction.
 CREATE OR REPLACE FUNCTION jetbox.load_messages(consumer_name text, ids uuid[], days date[], early uuid[], long_delay interval, unfinished text, cause uuid)
 RETURNS TABLE (id uuid, kind text, attempt int, error text, cursor text, failing_for interval, failure_span interval, pattern text, key text, version bigint, work_queues text[])
 LANGUAGE plpgsql SET row_security = off SET lock_timeout = 0 SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan
 SET max_parallel_workers_per_gather = 0 AS $$ -- with enable_seqscan off, the scans of start_check look expensive enough for parallel workers
 DECLARE
 	exist record;
-	ignored text; -- an assignment does not start the executor, as PERFORM would
 BEGIN
 	days := jetbox.inbox_days(ids);
-	IF cause IS NOT NULL THEN
-		ignored := set_config('jetbox.message', cause::text, true);
-	END IF;
 	SELECT f.ended <> '{}' OR f.attempts OR f.answers OR f.cursors OR f.other_consumers
 			OR EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = ANY (early)) AS history,
 		EXISTS (SELECT FROM jetbox.subject) OR EXISTS (SELECT FROM jetbox.subject_pause p WHERE p.until > clock_timestamp()) AS checks

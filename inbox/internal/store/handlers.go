@@ -16,23 +16,22 @@ import (
 
 // Declaration is the row of one queue of this process in jetbox.worker_handlers. The migrations document its columns.
 type Declaration struct {
-	Worker      uuid.UUID  `json:"worker"`
-	Stream      string     `json:"stream"`
-	Consumer    string     `json:"consumer"`
-	Program     string     `json:"program"`
-	Filters     []string   `json:"filters"`
-	Handled     []string   `json:"handled"`
-	Chained     []string   `json:"chained"`
-	Subjects    string     `json:"subjects"`
-	AckWait     Interval   `json:"ack_wait"`
-	Consumers   []string   `json:"consumers"`
-	Known       []string   `json:"known"`
-	Scope       []string   `json:"scope"`
-	Timeout     Interval   `json:"timeout"`
-	Fallback    bool       `json:"fallback"`
-	ReadsPauses bool       `json:"reads_pauses"` // always true; commands of schema 201 would otherwise also pause the queue in NATS
-	Config      string     `json:"config"`
-	Since       *time.Time `json:"since"` // nil until the declaration has been stored
+	Worker    uuid.UUID  `json:"worker"`
+	Stream    string     `json:"stream"`
+	Consumer  string     `json:"consumer"`
+	Program   string     `json:"program"`
+	Filters   []string   `json:"filters"`
+	Handled   []string   `json:"handled"`
+	Chained   []string   `json:"chained"`
+	Subjects  string     `json:"subjects"`
+	AckWait   Interval   `json:"ack_wait"`
+	Consumers []string   `json:"consumers"`
+	Known     []string   `json:"known"`
+	Scope     []string   `json:"scope"`
+	Timeout   Interval   `json:"timeout"`
+	Fallback  bool       `json:"fallback"`
+	Config    string     `json:"config"`
+	Since     *time.Time `json:"since"` // nil until the declaration has been stored
 
 	Streamless bool `json:"streamless,omitempty"` // the stream does not exist yet, so there is no consumer to register
 }

@@ -271,8 +271,8 @@ func TestFind_IgnoresTheAttemptsThatAMovedMessageLeftBehind(t *testing.T) {
 func TestFind_NamesWhatFailsNowBesideManyThatWaitForLong(t *testing.T) {
 	t.Parallel()
 	l := &lab{t: t, db: testenv.Database(t), broker: testenv.OwnNATS(t), stream: streams.Default()}
-	l.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, job_subject, attempt, error, failed_at, retry_at)
-		SELECT gen_random_uuid(), 'worker', 'jobs.b', 0, 'billing is away', now() - interval '1 minute', now() + interval '1 hour' FROM generate_series(1, 25000)`)
+	l.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, job_subject, attempt, kind, error, failed_at, retry_at)
+		SELECT gen_random_uuid(), 'worker', 'jobs.b', 0, 'deferred', 'billing is away', now() - interval '1 minute', now() + interval '1 hour' FROM generate_series(1, 25000)`)
 	l.enqueue("jobs.a", 12)
 	l.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'worker', 1, 'no paper', now() + interval '1 hour' FROM jetbox.outbox`)
 	got := l.holdups()

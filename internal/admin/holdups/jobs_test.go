@@ -112,7 +112,7 @@ func TestFind_ReportsASnoozedJobOnlyAfterItsSnooze(t *testing.T) {
 	l := &lab{t: t, db: testenv.Database(t), broker: testenv.OwnNATS(t), stream: streams.Default()}
 	l.enqueue("jobs.a", 2)
 	l.exec(`UPDATE jetbox.outbox SET created_at = now() - interval '1 hour';
-		INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'worker', -1, '', now() + '1 hour' FROM jetbox.outbox;
+		INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, kind, error, retry_at) SELECT message_id, 'worker', -1, 'snoozed', '', now() + '1 hour' FROM jetbox.outbox;
 		INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, failed_at, retry_at)
 			SELECT message_id, 'worker', 1, 'no paper', now() - interval '1 minute', now() FROM jetbox.outbox LIMIT 1`)
 	if a := l.facts().Activity; len(a) != 1 || a[0].DueSince != nil || a[0].Failing.Jobs > 0 {

@@ -195,7 +195,7 @@ func TestRead_CountsAnAttemptThatWasRecordedInAdvanceOnlyWhenItIsNoLongerRunning
 	t.Parallel()
 	db := testenv.Database(t)
 	id := enqueue(t, db)
-	testenv.Exec(t, db, `INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error) VALUES ($1, 'worker', 1, $2)`, id, deadletter.Uncounted)
+	testenv.Exec(t, db, `INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, kind, error) VALUES ($1, 'worker', 1, 'suspected', $2)`, id, deadletter.Uncounted)
 	testenv.Exec(t, db, `INSERT INTO jetbox.running (message_id, consumer, subject, worker, attempt, expires_at) VALUES ($1, 'worker', 'jobs.a', 'w', 1, now())`, id)
 	for _, c := range []struct{ startedIn, listedFor, want string }{
 		{"1 hour", "-1 hour", "waiting"}, // a start time in the future counts as just started, however long the test takes

@@ -13,8 +13,8 @@ import (
 func TestReadStory_ShowsASnooze(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
-	id := testenv.Value[uuid.UUID](t, db, `INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at)
-		VALUES (jetbox.enqueue('jobs.a', '1'), 'worker', -1, '', now() + '1 hour') RETURNING message_id`)
+	id := testenv.Value[uuid.UUID](t, db, `INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, kind, error, retry_at)
+		VALUES (jetbox.enqueue('jobs.a', '1'), 'worker', -1, 'snoozed', '', now() + '1 hour') RETURNING message_id`)
 	conn, err := db.Acquire(t.Context())
 	if err != nil {
 		t.Fatal(err)

@@ -350,8 +350,8 @@ func TestRetry_TriesWhatFailedForOneReasonAtOnce(t *testing.T) {
 func TestRetry_ReadsFewOfManyMessagesThatWait(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
-	testenv.Exec(t, db, `INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at)
-		SELECT jetbox.uuidv7(), 'worker', 0, 'no stock for order ' || n, now() + interval '1 hour' FROM generate_series(10001, 30000) n`)
+	testenv.Exec(t, db, `INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, kind, error, retry_at)
+		SELECT jetbox.uuidv7(), 'worker', 0, 'deferred', 'no stock for order ' || n, now() + interval '1 hour' FROM generate_series(10001, 30000) n`)
 	testenv.Exec(t, db, `ANALYZE jetbox.failed_attempt`)
 	err := pgx.BeginFunc(t.Context(), db, func(tx pgx.Tx) error {
 		did, err := operator.Retry(t.Context(), tx, someone, operator.Retrying{Error: "no stock for order N"}, 10)
