@@ -206,10 +206,10 @@ func (a *App) Run(ctx context.Context) (err error) {
 	if err != nil || ctx.Err() != nil {
 		return wait.UnlessDone(ctx, fmt.Errorf("embedded: %w", err))
 	}
-	standby, leader := node.RelayConnections(a.cfg.Relay)
-	own := node.WorkerPool(a.db, node.FitWorker(ctx, &a.cfg.Worker, a.handlers, limit, standby+leader, a.cfg.Logger))
-	own.BeforeConnect, own.MinConns, own.MinIdleConns = a.beforeConnect, 1, 0
-	db, err := pool.New(ctx, own)
+	budget := node.NewBudget(ctx, node.Parts{Relay: &a.cfg.Relay, Worker: &a.cfg.Worker, Handlers: a.handlers}, limit, a.cfg.Logger)
+	own := a.db.Copy()
+	own.BeforeConnect, own.MinConns, own.MinIdleConns = a.beforeConnect, 0, 0
+	db, err := budget.OpenWorkerPool(ctx, own)
 	if err != nil {
 		return fmt.Errorf("embedded: %w", err)
 	}

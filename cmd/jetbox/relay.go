@@ -11,6 +11,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
+	"github.com/jetboxhq/jetbox/internal/node"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
@@ -38,6 +39,7 @@ func (c relayCommand) Run(ctx context.Context, w console) error {
 }
 
 func (s *settings) relayService(db *pgx.ConnConfig, relay *outbox.Relay) *daemon.WhenMigrated {
+	s.budget = node.RelayBudget(s.relay)
 	return &daemon.WhenMigrated{DB: db, Role: "jetbox_relay", Logger: s.log, Service: daemon.Together{relay, s.relayBeat(db, relay)}, IsReady: relay.Ready}
 }
 

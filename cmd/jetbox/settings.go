@@ -72,6 +72,7 @@ type settings struct {
 	api        *api.API             // nil: this daemon has none
 	pages      *dashboard.Dashboard
 	pools      pools
+	budget     node.Budget
 	release    []func()
 }
 

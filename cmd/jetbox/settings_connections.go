@@ -1,14 +1,12 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/jetboxhq/jetbox/internal/admin/api"
 	"github.com/jetboxhq/jetbox/internal/database/pool"
 	"github.com/jetboxhq/jetbox/internal/node"
 )
@@ -16,48 +14,31 @@ import (
 // pools are a daemon's connection pools. Each is nil if the daemon does not need it.
 type pools struct {
 	shared *pgxpool.Pool // for the worker, the heartbeats and the readiness checks
-	api    *pgxpool.Pool // the same as shared, unless handlers run on that pool
-	pages  *pgxpool.Pool // for the dashboard and the metrics, so that a slow page does not delay jobs
+	api    *pgxpool.Pool
+	pages  *pgxpool.Pool // for the dashboard and the metrics
 }
 
-// httpConnections returns how many connections HTTP requests can open in addition to the shared pool.
-func (p pools) httpConnections() (n int) {
-	for _, db := range []*pgxpool.Pool{p.api, p.pages} {
-		if db != nil && db != p.shared {
-			n += int(db.Stat().MaxConns())
+// openPools creates the pools of a process that runs a worker and the given other parts, for a database that allows limit connections.
+// Only the shared pool keeps a connection while the process is idle.
+func (s *settings) openPools(ctx context.Context, db *pgxpool.Config, parts node.Parts, limit int) (err error) {
+	parts.Worker, parts.Handlers = &s.worker, s.handlers
+	if setsPoolSize(db) {
+		parts.PoolSize = int(db.MaxConns)
+	}
+	if s.budget = node.NewBudget(ctx, parts, limit, s.log); s.budget.API > 0 {
+		if s.pools.pages, err = s.pool(ctx, db, int32(s.budget.Pages)); err != nil {
+			return err
 		}
-	}
-	return n
-}
-
-// openPools creates the pools of jetbox up, for a database that allows limit connections. Only the shared pool keeps a connection
-// while the process is idle.
-func (s *settings) openPools(ctx context.Context, db *pgxpool.Config, limit int) (err error) {
-	size := int32(min(max(limit/20, 1), api.MaxConns))
-	if s.pools.pages, err = s.pool(ctx, db, min(size, 2)); err != nil {
-		return err
-	}
-	if node.RunsTransactions(s.handlers) { // handlers need different session settings from the API, and can hold a connection for hours
-		if s.pools.api, err = s.pool(ctx, db, size); err != nil {
+		if s.pools.api, err = s.pool(ctx, db, int32(s.budget.API)); err != nil {
 			return err
 		}
 	}
-	standby, leader := node.RelayConnections(s.relay)
-	err = s.openSharedPool(ctx, db, limit, standby+leader+s.pools.httpConnections())
-	s.pools.api = cmp.Or(s.pools.api, s.pools.shared)
-	return err
-}
-
-// openSharedPool creates the worker's pool. The argument "others" is the number of connections that the rest of the process uses.
-func (s *settings) openSharedPool(ctx context.Context, db *pgxpool.Config, limit, others int) (err error) {
-	size := int(db.MaxConns)
-	if !setsPoolSize(db) {
-		size = node.FitWorker(ctx, &s.worker, s.handlers, limit, others, s.log)
-	}
-	if db = node.WorkerPool(db, size); node.RunsTransactions(s.handlers) {
+	if db = db.Copy(); node.RunsTransactions(s.handlers) {
 		db.ConnConfig.AfterConnect = nil // handlers get the database's default session settings
 	}
-	s.pools.shared, err = s.pool(ctx, db, db.MaxConns)
+	if s.pools.shared, err = s.budget.OpenWorkerPool(ctx, db); err == nil {
+		s.release = append(s.release, func() { pool.Close(s.pools.shared) })
+	}
 	return err
 }
 

@@ -21,7 +21,6 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/node"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 )
@@ -182,12 +181,8 @@ func (s *settings) relayBeat(db *pgx.ConnConfig, relay *outbox.Relay) daemon.Hea
 		}
 		return nil
 	}
-	own, asLeader := node.RelayConnections(s.relay)
-	if own += s.pools.httpConnections(); s.pools.shared == nil {
-		own++ // for this heartbeat
-	}
 	return s.beat(db, s.relay.Owner, "relay", trouble, func() daemon.Details {
-		return daemon.Details{PerSecond: published(), Connections: own, AsLeader: asLeader}
+		return daemon.Details{PerSecond: published(), Connections: s.budget.Standby + s.budget.API + s.budget.Pages, AsLeader: s.budget.Leader}
 	})
 }
 

@@ -57,7 +57,7 @@ func (s *settings) workerBeats(db *pgx.ConnConfig, worker *inbox.Worker) (beats 
 	for i, queue := range s.queues {
 		connections := 0
 		if i == 0 {
-			connections = int(s.pools.shared.Stat().MaxConns()) + 1 // the list of running calls opens one if the pool is exhausted
+			connections = s.budget.Worker + s.budget.Listing
 		}
 		consumer, attempts := streams.QueueConsumer(s.worker.Consumer, queue), s.maxAttempts(queue)
 		processed := telemetry.RateOf(s.metrics, "inbox_processed_messages_total", prometheus.Labels{"consumer": consumer, "outcome": "committed"})

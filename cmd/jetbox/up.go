@@ -19,6 +19,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/cmd/internal/postgres"
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/admin/api"
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/datadir"
@@ -85,7 +86,7 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 	if err != nil {
 		return wait.UnlessDone(ctx, err)
 	}
-	if err := s.openPools(ctx, own.db, limit); err != nil {
+	if err := s.openPools(ctx, own.db, node.Parts{Relay: &s.relay, API: api.MaxConns}, limit); err != nil {
 		return err
 	}
 	relay, err := s.newRelay(own.db.ConnConfig)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
+	"github.com/jetboxhq/jetbox/internal/node"
 )
 
 type workerCommand struct {
@@ -34,7 +35,7 @@ func (c workerCommand) Run(ctx context.Context, w console) error {
 		return errors.New("the worker is starting")
 	}}
 	lives := daemon.Together{daemon.Func(func(ctx context.Context) error { // the worker's size depends on the server
-		if err := s.openSharedPool(ctx, db, service.Limit, 0); err != nil {
+		if err := s.openPools(ctx, db, node.Parts{}, service.Limit); err != nil {
 			return err
 		}
 		worker, err := s.newWorker(ctx, db)

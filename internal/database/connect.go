@@ -153,13 +153,24 @@ func answered(err error) bool {
 	return code != "" && !strings.HasPrefix(code, "57P") && !strings.HasPrefix(code, "53")
 }
 
-// connectionLimitSQL returns the lowest of the limits of the server, the database and the role. The last two do not apply to a superuser.
-const connectionLimitSQL = `
-SELECT least(current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int - coalesce(current_setting('reserved_connections', true)::int, 0),
-	CASE WHEN NOT r.rolsuper THEN least(nullif(r.rolconnlimit, -1), nullif(d.datconnlimit, -1)) END)
-FROM pg_catalog.pg_roles r, pg_catalog.pg_database d WHERE r.rolname = session_user AND d.datname = current_database()`
+// limitsSQL lists the connection limits of the server, the database and the role. The last two do not apply to a superuser.
+const limitsSQL = `
+FROM pg_catalog.pg_roles r JOIN pg_catalog.pg_database d ON r.rolname = session_user AND d.datname = current_database(), LATERAL (VALUES
+	(current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int - coalesce(current_setting('reserved_connections', true)::int, 0), NULL, NULL),
+	(CASE WHEN NOT r.rolsuper THEN nullif(d.datconnlimit, -1) END, d.oid, NULL),
+	(CASE WHEN NOT r.rolsuper THEN nullif(r.rolconnlimit, -1) END, NULL, r.oid)) AS l (allowed, datid, usesysid)`
 
 // ConnectionLimit returns how many connections Postgres allows the user of db.
 func ConnectionLimit(ctx context.Context, db DB) (limit int, err error) {
-	return Value[int](ctx, db, "read the connection limit", connectionLimitSQL)
+	return Value[int](ctx, db, "read the connection limit", `SELECT min(l.allowed)`+limitsSQL)
+}
+
+const hasRoomSQL = `
+SELECT pg_catalog.pg_backend_pid() = $1::bigint AND bool_and(l.allowed > 2 * (SELECT count(*) FROM pg_catalog.pg_stat_activity a
+	WHERE a.datid = coalesce(l.datid, a.datid) AND a.usesysid = coalesce(l.usesysid, a.usesysid)))` + limitsSQL
+
+// HasRoom reports whether more than half of the connections that Postgres allows the user of conn are free. Behind a pooler it returns
+// false, because the pooler's own limits are unknown.
+func HasRoom(ctx context.Context, conn *pgx.Conn) (bool, error) {
+	return Value[bool](ctx, conn, "count the free connections", hasRoomSQL, conn.PgConn().PID())
 }

@@ -64,15 +64,6 @@ func (n NATS) RelayConfig(db *pgx.ConnConfig, cfg outbox.RelayConfig) outbox.Rel
 	return cfg
 }
 
-// WorkerPool returns a copy of db that suits a worker, with size connections.
-func WorkerPool(db *pgxpool.Config, size int) *pgxpool.Config {
-	db = db.Copy()
-	db.ConnConfig.OnNotice = inbox.OnNotice
-	db.MaxConns = int32(size)
-	db.MinConns = max(db.MinConns, 1) // Postgres may have no connection left when the next job arrives
-	return db
-}
-
 // AfterRules runs a worker once the relay of the same process has stored its rules. Otherwise a new handler could start
 // processing its backlog before its limits apply.
 type AfterRules struct {

@@ -17,16 +17,9 @@ const (
 	growDelay = 50 * time.Millisecond
 	// growPeriod is how long the pool may grow after that, and how long growth is suspended after Postgres has refused a connection.
 	growPeriod = 2 * time.Second
-	// backgroundDelay is how long a background task waits for a pool's only connection.
-	backgroundDelay = 500 * time.Millisecond
+	// patientDelay is how long a periodic task waits for a pool's only connection.
+	patientDelay = 500 * time.Millisecond
 )
-
-type backgroundKey struct{}
-
-// Background marks ctx as belonging to periodic tasks, which wait for each other rather than make an idle process open a second connection.
-func Background(ctx context.Context) context.Context {
-	return context.WithValue(ctx, backgroundKey{}, true)
-}
 
 // growth makes callers wait for one of a pool's open connections while the pool should not grow. By itself, pgxpool connects whenever no
 // connection is idle, and fails the caller if Postgres refuses. growth is a tracer, because no other hook runs before that decision.
@@ -34,11 +27,12 @@ type growth struct {
 	line     chan struct{}             // held by the first waiting caller, so that callers are served in order
 	admitted atomic.Int32              // the callers that are about to take a connection
 	from     atomic.Pointer[time.Time] // the start of the latest or next period in which the pool may grow
+	extra    extra
 }
 
 // TraceAcquireStart is called by pgxpool, which fails the caller afterwards if ctx is done.
 func (g *growth) TraceAcquireStart(ctx context.Context, db *pgxpool.Pool, _ pgxpool.TraceAcquireStartData) context.Context {
-	if ctx.Value(backgroundKey{}) != nil && g.awaitOnly(ctx, db) {
+	if ctx.Value(patientKey{}) != nil && g.awaitOnly(ctx, db) {
 		return ctx
 	}
 	select {
@@ -54,7 +48,7 @@ func (g *growth) TraceAcquireStart(ctx context.Context, db *pgxpool.Pool, _ pgxp
 
 // awaitOnly waits until the pool's only connection is free, without delaying other callers. It reports whether the caller is admitted.
 func (g *growth) awaitOnly(ctx context.Context, db *pgxpool.Pool) bool {
-	ctx, cancel := context.WithTimeout(ctx, backgroundDelay)
+	ctx, cancel := context.WithTimeout(ctx, patientDelay)
 	defer cancel()
 	for waiting := true; waiting && db.Stat().TotalConns() == 1; waiting = wait.Sleep(ctx, 5*time.Millisecond) {
 		if g.admitted.Add(1) == 1 && db.Stat().IdleConns() > 0 {
@@ -73,16 +67,19 @@ func (g *growth) admits(db *pgxpool.Pool) bool {
 		return true
 	}
 	if from := g.from.Load(); from != nil && time.Since(*from) < growPeriod {
-		return time.Since(*from) >= 0
+		return time.Since(*from) >= 0 && g.extra.allows(s.TotalConns()+max(ahead-s.ConstructingConns()-s.IdleConns(), 0))
 	}
 	g.from.Store(new(time.Now().Add(growDelay)))
 	return false
 }
 
 // TraceAcquireEnd is called by pgxpool.
-func (g *growth) TraceAcquireEnd(_ context.Context, _ *pgxpool.Pool, end pgxpool.TraceAcquireEndData) {
+func (g *growth) TraceAcquireEnd(ctx context.Context, _ *pgxpool.Pool, end pgxpool.TraceAcquireEndData) {
 	if database.IsOutOfConnections(end.Err) {
 		g.from.Store(new(time.Now().Add(growPeriod)))
 	}
 	g.admitted.Add(-1)
+	if end.Conn != nil {
+		g.extra.check(ctx, end.Conn)
+	}
 }

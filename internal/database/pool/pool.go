@@ -3,6 +3,7 @@ package pool
 
 import (
 	"context"
+	"math"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -24,7 +25,17 @@ const (
 // New returns a pool whose connections may go through any pooler. It does not wait for Postgres, and does not change cfg.
 // The sessions have the database's settings, unless the caller has applied database.OwnSessions to cfg.
 func New(ctx context.Context, cfg *pgxpool.Config) (*pgxpool.Pool, error) {
+	return NewWithExtra(ctx, cfg, 0)
+}
+
+// NewWithExtra is like New, but a busy pool may open up to n connections beyond cfg.MaxConns while Postgres has room for them.
+func NewWithExtra(ctx context.Context, cfg *pgxpool.Config, n int32) (*pgxpool.Pool, error) {
 	cfg = cfg.Copy()
+	growing, background := &growth{line: make(chan struct{}, 1), extra: extra{regular: math.MaxInt32}}, make(backgroundLimit, MaxBackground)
+	if n > 0 {
+		growing.extra.regular, cfg.MaxConns = cfg.MaxConns, cfg.MaxConns+n
+		growing.extra.due.Store(new(time.Now()))
+	}
 	database.OwnDriver(cfg.ConnConfig)
 	if !strings.Contains(cfg.ConnString(), "pool_max_conn_idle_time") {
 		cfg.MaxConnIdleTime, cfg.HealthCheckPeriod = min(cfg.MaxConnIdleTime, idleTime), min(cfg.HealthCheckPeriod, checkEvery)
@@ -34,7 +45,8 @@ func New(ctx context.Context, cfg *pgxpool.Config) (*pgxpool.Pool, error) {
 	if tracer != nil {
 		tracers = multitracer.New(tracer)
 	}
-	tracers.PoolAcquireTracers = append(tracers.PoolAcquireTracers, &growth{line: make(chan struct{}, 1)})
+	tracers.PoolAcquireTracers = append(tracers.PoolAcquireTracers, background, growing)
+	tracers.PoolReleaseTracers = append(tracers.PoolReleaseTracers, background)
 	cfg.ConnConfig.Tracer = tracers
 	var mode atomic.Int32 // the query mode that database.Open has chosen, or zero before the first connection
 	var pooler fullPooler
