@@ -26,6 +26,7 @@ const (
 
 var (
 	errNoLeader = errors.New("no leader has been elected yet, or the leader uses an external NATS server, so there is no embedded server to connect to")
+	errUnread   = errors.New("this process is still waiting for Postgres, or for a connection pooler, in order to read the leader's address")
 	errOutside  = errors.New("the leader uses an external NATS server, but this process has none configured: set NATS_URL for this process too")
 	errMoved    = errors.New("another process has become the leader")
 	errEnding   = errors.New("this process is shutting down")
@@ -78,6 +79,9 @@ func (m *Member) explain(at address, err error) error {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if at == (address{}) {
+		return cmp.Or(m.unread, err)
+	}
 	return cmp.Or(m.unreachable, err)
 }
 

@@ -82,6 +82,8 @@ type Member struct {
 	// unreachable is why this process cannot connect to the leader's address. It is nil until the failure has lasted for
 	// outOfReach.
 	unreachable error
+	// unread is why this process cannot read the leader's address from Postgres, or nil if it can.
+	unread error
 
 	changed chan struct{} // signals the report loop that the member's route or problem may have changed
 }
@@ -90,7 +92,7 @@ type Member struct {
 func New(cfg Config) *Member {
 	m := &Member{
 		cfg: cfg, outOfReach: outOfReach, handOverTimeout: 5 * time.Second, retryDirect: time.Minute,
-		conns: map[*nats.Conn]Route{}, changed: make(chan struct{}, 1),
+		conns: map[*nats.Conn]Route{}, changed: make(chan struct{}, 1), unread: errUnread,
 	}
 	m.here, m.move = context.WithCancel(context.Background())
 	return m

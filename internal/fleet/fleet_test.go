@@ -2,15 +2,18 @@ package fleet
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
@@ -218,4 +221,26 @@ func TestServer_FollowsAFailoverWhileItIsConnecting(t *testing.T) {
 		defer conn.Close()
 		return strings.HasSuffix(conn.ConnectedUrlRedacted(), strings.TrimPrefix(b.Address(), "nats://"))
 	})
+}
+
+func TestDial_SaysThatItCannotReadTheLeadersAddressInsteadOfThatThereIsNone(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	db := testenv.Database(t)
+	leader, _ := join(t, db, "a", "")
+	lead(t, db, leader)
+	m := New(Config{
+		DB: db.Config().ConnConfig, Owner: "b", Dir: t.TempDir(), Logger: slog.New(slog.DiscardHandler),
+		BeforeConnect: func(context.Context, *pgx.ConnConfig) error { return database.ErrNoSession }, // as behind a full pooler
+	})
+	if err := m.Start(); err != nil {
+		t.Fatal(err)
+	}
+	err := m.Run(t.Context(), func(context.Context) error {
+		_, err := m.Dial("jetbox test", "")
+		return err
+	})
+	if err = errors.Join(err, m.Close()); !errors.Is(err, database.ErrNoSession) {
+		t.Errorf("Dial = %v, want the reason why Postgres is unavailable", err)
+	}
 }

@@ -27,9 +27,16 @@ func (m *Member) follow(ctx context.Context) {
 	for ctx.Err() == nil {
 		if err := m.listen(ctx); ctx.Err() == nil {
 			m.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "cannot query the leader's address, will retry", slog.Any("error", err))
+			m.setUnread(fmt.Errorf("cannot read the leader's address from Postgres: %w", database.Explain(err)))
 			wait.Sleep(ctx, time.Second)
 		}
 	}
+}
+
+func (m *Member) setUnread(err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.unread = err
 }
 
 // joinSQL takes the lock that tells jetbox.live_broker that this process is connected to this database. The lock is
@@ -60,6 +67,7 @@ func (m *Member) listen(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		m.setUnread(nil)
 		next := pollEvery
 		if left := rejoinTime - time.Since(joined); at == (address{}) && left > 0 {
 			next = left
