@@ -6,10 +6,12 @@ import (
 	"net"
 	"net/url"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
@@ -121,5 +123,61 @@ func TestWorker_IsNotCutOffWhileItsHandlersOccupyThePool(t *testing.T) {
 	e.eventuallySettled()
 	if n := dials.Load(); n != 1 {
 		t.Errorf("the worker connected %d times, want once", n)
+	}
+}
+
+// On the route through Postgres, an outage also cuts a worker off from NATS, which then redelivers the messages of its running calls.
+func TestWorker_WaitsAfterAnOutageForOtherWorkersToListTheirCalls(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	var calls atomic.Int32
+	finish := make(chan struct{})
+	handler := inbox.Handle(e.subject("export"), func(context.Context, inbox.Message[[]byte]) (none, error) {
+		calls.Add(1)
+		<-finish
+		return none{}, nil
+	}).Limit(inbox.Limits{Timeout: time.Hour})
+	start := func(down *atomic.Bool, dial inbox.Dialer) *journal {
+		cfg, log := e.journaled()
+		cfg.AckWait = time.Second
+		db := e.pool(func(cfg *pgxpool.Config) {
+			cfg.PrepareConn = func(context.Context, *pgx.Conn) (bool, error) {
+				if down.Load() {
+					return true, errTest
+				}
+				return true, nil
+			}
+			cfg.BeforeConnect = func(ctx context.Context, _ *pgx.ConnConfig) error {
+				_, err := cfg.PrepareConn(ctx, nil)
+				return err
+			}
+		})
+		w, _ := e.startOn(db, dial, cfg, handler)
+		testenv.Eventually(t, "the worker to consume", func() bool { return w.Ready(t.Context()) == nil })
+		return log
+	}
+	var busyIsDown, idleIsDown atomic.Bool
+	link, silence, restore := e.silenceable(strings.TrimPrefix(e.url, "nats://"))
+	busy := start(&busyIsDown, func() (*nats.Conn, error) { return nats.Connect(link.Addr(), nats.NoReconnect()) })
+	e.publish("export", `{}`)
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.at_work`)
+	idle := start(&idleIsDown, e.dial)
+
+	busyIsDown.Store(true)
+	idleIsDown.Store(true)
+	testenv.Eventually(t, "both workers to notice the outage", func() bool { return busy.has("could not hand over") && idle.has("could not hand over") })
+	silence()
+	e.eventuallyCount(0, `SELECT count(*) FROM jetbox.at_work`)
+	ended := query[time.Time](e, `SELECT clock_timestamp()`)
+	idleIsDown.Store(false)
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.worker_session WHERE started_at > $1 AND started_at < clock_timestamp() - interval '2 seconds'`, ended)
+	restore()
+	busyIsDown.Store(false)
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.at_work`)
+	close(finish)
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox`)
+	if n := calls.Load(); n != 1 {
+		t.Errorf("the handler was called %d times, want once", n)
 	}
 }

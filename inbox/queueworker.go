@@ -45,6 +45,7 @@ type queueWorker struct {
 	broker    *broker.Broker
 
 	declaration *store.Declaration
+	cutOffAt    time.Time // when the worker failed to close its last session; zero once it has opened the next one
 
 	connection atomic.Pointer[broker.Connection] // nil while the worker is not connected
 	trouble    atomic.Pointer[error]             // why there is no connection
@@ -63,18 +64,18 @@ func (w *queueWorker) run(ctx context.Context) error {
 		return nil
 	}
 	defer w.withdraw(ctx)
-	ctx, stop := context.WithCancel(pool.Background(ctx))              // jobs run under the context "work"
+	ctx, stop := context.WithCancel(pool.Patient(ctx))                 // jobs run under the context "work"
 	listing, unlist := context.WithCancel(context.WithoutCancel(work)) // a call stays listed until it has really stopped
 	var upkeep, begun sync.WaitGroup
 	defer upkeep.Wait()
 	defer unlist()
 	defer stop()
 	defer begun.Wait()
-	upkeep.Go(func() { w.keepInbox(ctx) })
-	upkeep.Go(func() { w.wakeMessages(ctx) })
+	upkeep.Go(func() { w.keepInbox(pool.Background(ctx)) })
+	upkeep.Go(func() { w.wakeMessages(pool.Background(ctx)) })
 	upkeep.Go(func() { w.list.Run(listing) })
-	upkeep.Go(func() { w.list.Count(ctx) })
-	upkeep.Go(func() { w.metrics.History.Run(listing, w.postgres.Pool, w.log) })
+	upkeep.Go(func() { w.list.Count(pool.Background(ctx)) })
+	upkeep.Go(func() { w.metrics.History.Run(pool.Background(listing), w.postgres.Pool, w.log) })
 	return w.persist(ctx, "the worker's NATS session ended, will reconnect", func() (over bool, err error) {
 		finish, err := w.serve(ctx, work)
 		over = errors.Is(err, ErrConsumer)

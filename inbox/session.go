@@ -2,6 +2,7 @@ package inbox
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"sync"
 	"time"
@@ -18,6 +19,8 @@ const (
 	// have crashed.
 	handoverTimeout = 3 * time.Second
 	handoverPoll    = 20 * time.Millisecond
+	// reportTimeout is how long a worker waits after an outage of Postgres for other workers to reconnect and list their running calls.
+	reportTimeout = 15 * time.Second
 )
 
 // session represents a worker's connection to one consumer. After a failover of the embedded NATS server, or after the consumer has
@@ -40,6 +43,11 @@ func (w *queueWorker) openSession(ctx context.Context, c *broker.Connection) (_ 
 		DB: w.postgres.Pool, Worker: w.declaration.Worker, Stream: w.cfg.Stream, Server: c.ServerID(),
 		Consumer: w.cfg.Consumer, Incarnation: c.Incarnation(), Filters: c.Filters(),
 	}}
+	if !w.cutOffAt.IsZero() {
+		if err := w.list.ListAll(ctx); err != nil {
+			return s, fmt.Errorf("list the running calls: %w", err)
+		}
+	}
 	if err := s.Open(ctx); err != nil {
 		return s, err
 	}
@@ -48,6 +56,9 @@ func (w *queueWorker) openSession(ctx context.Context, c *broker.Connection) (_ 
 			w.closeSession(ctx, s, c)
 		}
 	}()
+	if err := w.awaitReports(ctx, s); err != nil {
+		return s, err
+	}
 	for began := time.Now(); ; wait.Sleep(ctx, handoverPoll) {
 		if c.Check() != nil {
 			return s, broker.ErrClosed // the other workers may already be on a newer server
@@ -62,6 +73,21 @@ func (w *queueWorker) openSession(ctx context.Context, c *broker.Connection) (_ 
 			return s, err
 		}
 	}
+}
+
+// awaitReports gives the other workers time to list their running calls after an outage of Postgres, during which their entries in
+// jetbox.running have expired. NATS may have been redelivering their messages, so this worker would otherwise repeat those calls.
+func (w *queueWorker) awaitReports(ctx context.Context, s *session) error {
+	for began := time.Now(); !w.cutOffAt.IsZero(); wait.Sleep(ctx, 5*handoverPoll) {
+		missing, err := s.HasOlder(ctx, w.cutOffAt)
+		if err != nil {
+			return err
+		}
+		if !missing || time.Since(began) > reportTimeout {
+			w.cutOffAt = time.Time{}
+		}
+	}
+	return nil
 }
 
 // receive starts watching d if a worker that crashed on the previous server may have held d. A watched message becomes
@@ -127,6 +153,7 @@ func (w *queueWorker) closeSession(ctx context.Context, s *session, c *broker.Co
 		err = s.Close(ctx, c.Check() != nil)
 	}
 	if err != nil {
+		w.cutOffAt = time.Now()
 		w.log.LogAttrs(ctx, slog.LevelWarn, "could not hand over running calls to other workers, so some calls may be repeated", slog.Any("error", err))
 	}
 }

@@ -16,6 +16,9 @@
 --    workers run the backlog at full speed, and only record how far into it they have got.
 -- 5. If one of these workers crashes too, the messages that it had started and not finished are suspects. The next workers give each
 --    suspect a transaction of its own, and record the attempt first.
+--
+-- While Postgres is unavailable, no worker can list its calls or close its session. A worker that has failed to close its session
+-- therefore lists its calls before it opens the next one, and then waits for the other workers to do the same.
 
 -- open_session records a worker's session, and returns the server under which it is recorded. That name is empty for an external NATS.
 CREATE OR REPLACE FUNCTION jetbox.open_session(worker uuid, stream text, server text, consumer text, incarnation text, filters text[]) RETURNS text
@@ -67,6 +70,13 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	FROM jetbox.worker_session s WHERE s.stream = $1 AND s.server <> $2
 $$;
 
+-- has_older_sessions reports whether another worker of the same consumer is still in a session that is older than the given age.
+CREATE OR REPLACE FUNCTION jetbox.has_older_sessions(worker uuid, age interval) RETURNS boolean
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+	SELECT EXISTS (SELECT FROM jetbox.worker_session mine JOIN jetbox.worker_session s USING (stream, consumer)
+		WHERE mine.worker = $1 AND s.worker <> $1 AND s.crashed_before IS NULL AND s.started_at < clock_timestamp() - age)
+$$;
+
 -- note_suspects records that a worker is about to run messages that were enqueued before the time in the argument
 -- "until".
 CREATE OR REPLACE FUNCTION jetbox.note_suspects(worker uuid, server text, until timestamptz) RETURNS void
@@ -81,8 +91,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enabl
 $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text, text, text, text[]), jetbox.rival_sessions(uuid),
-	jetbox.close_session(uuid, text, boolean),
+	jetbox.close_session(uuid, text, boolean), jetbox.has_older_sessions(uuid, interval),
 	jetbox.other_sessions(text, text, interval, interval), jetbox.note_suspects(uuid, text, timestamptz), jetbox.is_postponed(uuid) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text, text, text, text[]), jetbox.rival_sessions(uuid),
-	jetbox.close_session(uuid, text, boolean),
+	jetbox.close_session(uuid, text, boolean), jetbox.has_older_sessions(uuid, interval),
 	jetbox.other_sessions(text, text, interval, interval), jetbox.note_suspects(uuid, text, timestamptz), jetbox.is_postponed(uuid) TO jetbox_worker;

@@ -77,6 +77,15 @@ func (s *Session) Others(ctx context.Context, waited, timeout time.Duration) (o 
 	return o, nil
 }
 
+// HasOlder reports whether another worker of the consumer is still in a session that it opened before the given time.
+func (s *Session) HasOlder(ctx context.Context, than time.Time) (found bool, err error) {
+	err = database.Transact(ctx, s.DB, func(tx pgx.Tx) (err error) {
+		found, err = database.Value[bool](ctx, tx, "check for sessions from before the outage", `SELECT jetbox.has_older_sessions($1::text::uuid, $2)`, s.Worker.String(), time.Since(than))
+		return err
+	})
+	return found, err
+}
+
 const noteSuspectsSQL = `SELECT jetbox.note_suspects($1::text::uuid, $2, $3)`
 
 // NoteSuspects records which messages become suspects if this worker crashes: the unfinished messages that were
