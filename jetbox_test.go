@@ -172,6 +172,31 @@ func TestSchedule_TakesBackAMessageBeforeItsTime(t *testing.T) {
 	})
 }
 
+func TestCancel_TakesEffectOnlyIfItsTransactionCommits(t *testing.T) {
+	eachTransaction(t, func(t *testing.T, db *pgxpool.Pool, transact func(func(pgx.Tx) error) error) {
+		errRollBack := errors.New("roll back")
+		check := func(what string, id uuid.UUID, end error, want bool, wantState string) {
+			t.Helper()
+			var cancelled bool
+			err := transact(func(tx pgx.Tx) (err error) {
+				cancelled, err = jetbox.Cancel(t.Context(), tx, id)
+				return errors.Join(err, end)
+			})
+			state := ask[string](t, db, `SELECT coalesce(jetbox.job($1) ->> 'state', 'unknown')`, id)
+			if !errors.Is(err, end) || cancelled != want || state != wantState {
+				t.Errorf("%s: Cancel = %t, %v, and the job is %s; want %t and %s", what, cancelled, err, state, want, wantState)
+			}
+		}
+		for state, enqueue := range map[string]string{"waiting": `enqueue(`, "scheduled": `schedule(now() + '1 day', `} {
+			id := ask[uuid.UUID](t, db, `SELECT jetbox.`+enqueue+`'jobs.x', '1')`)
+			check("rolled back", id, errRollBack, true, state)
+			check("committed", id, nil, true, "cancelled")
+			check("repeated", id, nil, false, "cancelled")
+		}
+		check("an unknown ID", uuid.New(), nil, false, "unknown")
+	})
+}
+
 func TestEnqueueBatch_HasTheLastMessageWaitForTheMembers(t *testing.T) {
 	eachTransaction(t, func(t *testing.T, db *pgxpool.Pool, transact func(func(pgx.Tx) error) error) {
 		var id uuid.UUID

@@ -41,7 +41,7 @@ func TestAnswer_OverridesASuccessfulReplyIfItCommitsLater(t *testing.T) {
 				return "reply", err
 			}).Then("jobs.ship").OnDeclined("jobs.sorry"))
 			e.publish("pay", `{}`, withID(id))
-			testenv.Eventually(t, "the worker to wait", func() bool { return log.has("has answered its job is still open") })
+			testenv.Eventually(t, "the worker to wait", func() bool { return log.has("has answered or cancelled its job is still open") })
 			e.eventuallyCount(1, `SELECT count(*) FROM jetbox.at_work WHERE note LIKE '%still open'`)
 			if err := end(tx, t.Context()); err != nil {
 				t.Fatal(err)
@@ -105,7 +105,7 @@ func TestAnswer_ThatIsStillOpenOccupiesNoConnectionOfAHandlerThatAnswersLater(t 
 		return nil, err
 	}).Limit(inbox.Limits{AnswerWithin: time.Hour}))
 	e.publish("pay", `{}`, withID(id))
-	testenv.Eventually(t, "the worker to poll", func() bool { return log.has("has answered its job is still open") })
+	testenv.Eventually(t, "the worker to poll", func() bool { return log.has("has answered or cancelled its job is still open") })
 	if err := tx.Commit(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -159,10 +159,3 @@ FROM (VALUES %s) AS s (name, value)`, values(needs))
 	// TheirsSQL gives back what OursSQL has kept.
 	TheirsSQL = fmt.Sprintf(`SELECT set_config(name, current_setting('jetbox.' || name), true) FROM (VALUES %s) AS s (name, value)`, values(needs))
 )
-
-// OursWith is like OursForGoodSQL, but gives one of the settings another value.
-func OursWith(name, value string) string {
-	settings := maps.Clone(needs)
-	settings[name] = value
-	return `SELECT ` + joined(settings, "pg_catalog.set_config('%s', '%s', true)")
-}

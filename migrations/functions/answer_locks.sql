@@ -3,6 +3,9 @@
 -- An answer either finishes a message that is waiting for it, or is stored as an early answer because the handler has not
 -- returned yet. The worker then finishes the message with the early answer, whatever the handler returns. Nothing else
 -- may end such a message, so the transaction that ends it calls lock_answers first, and then looks for an answer.
+--
+-- A cancellation is such a transaction. It may belong to the application and stay open, so workers use the same lock to find the
+-- jobs that are being cancelled. They neither start nor record such a job, and never wait for its lock.
 
 -- lock_answers waits for the open transactions that have answered one of ids, and makes later answers wait for the
 -- caller's transaction. Every early answer inserts a row without a consumer, and so conflicts with the rows that are
@@ -18,11 +21,28 @@ BEGIN
 	DELETE FROM jetbox.awaited a WHERE a.ctid = ANY (locks);
 END $$;
 
+-- any_cancellation_is_open reports whether another open transaction has cancelled a job. Each such transaction holds this advisory lock in
+-- shared mode, so the usual answer costs almost nothing. Two simultaneous calls can make each other return true, which is harmless.
+-- The lock is taken and released in one expression, which a query cancellation cannot interrupt.
+CREATE OR REPLACE FUNCTION jetbox.any_cancellation_is_open() RETURNS boolean LANGUAGE sql AS $$
+	SELECT CASE WHEN pg_try_advisory_lock(hashtext('jetbox.cancel')) THEN NOT pg_advisory_unlock(hashtext('jetbox.cancel')) ELSE true END
+$$;
+
+-- yield_to_cancellations raises lock_not_available if one of ids is being cancelled. A transaction that holds a handler's locks calls it
+-- before it locks ids. The cancelling transaction may already be waiting for one of the handler's locks, and Postgres would abort it if
+-- its deadlock check ran while the caller was waiting in turn.
+CREATE OR REPLACE FUNCTION jetbox.yield_to_cancellations(ids uuid[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+	IF jetbox.any_cancellation_is_open() AND jetbox.has_open_answer(ids) THEN
+		RAISE EXCEPTION 'another transaction is cancelling the job: roll back, and run the job again later' USING ERRCODE = 'lock_not_available';
+	END IF;
+END $$;
+
 -- try_lock_answers is like lock_answers, but raises JB004 after a short wait, so that an open answer cannot block a worker's whole batch.
 CREATE OR REPLACE FUNCTION jetbox.try_lock_answers(ids uuid[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '50ms' AS $$
 BEGIN
-	PERFORM jetbox.lock_answers(ids);
+	PERFORM jetbox.yield_to_cancellations(ids), jetbox.lock_answers(ids);
 EXCEPTION WHEN lock_not_available THEN
 	RAISE EXCEPTION 'another transaction is answering or cancelling one of these messages' USING ERRCODE = 'JB004';
 END $$;
@@ -55,13 +75,15 @@ BEGIN
 END $$;
 
 -- exclude_answers is called in the transaction that records the outcomes of handlers. It makes later answers wait, so that they
--- fail after the commit. It raises JB004 if one of ids has an answer, committed or not, because the answer overrides the reply. It raises
--- JB005 if Postgres has failed over during a call, because an answer may have been lost together with the handler's changes.
+-- fail after the commit. It raises JB004 if one of ids is being cancelled, or has an answer, committed or not, because the answer
+-- overrides the reply. It raises JB005 if Postgres has failed over during a call, because an answer may have been lost together with
+-- the handler's changes.
 CREATE OR REPLACE FUNCTION jetbox.exclude_answers(consumer_name text, ids uuid[], lineages text[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '20ms' AS $$
 DECLARE
 	ignored boolean; -- an assignment does not start the executor, as PERFORM would
 BEGIN
+	ignored := jetbox.yield_to_cancellations(ids) IS NULL;
 	-- start_using_answers waits for this lock. If the lock is unavailable, jetbox.answer has just been called for the first time.
 	ignored := CASE WHEN NOT jetbox.answers_are_used() THEN pg_try_advisory_xact_lock_shared(hashtext('jetbox.answer')) END;
 	IF jetbox.answers_are_used() THEN
@@ -101,6 +123,12 @@ BEGIN
 	END IF;
 END $$;
 
+-- open_cancellations returns the messages among ids that are being cancelled or answered. Call it only if any_cancellation_is_open.
+CREATE OR REPLACE FUNCTION jetbox.open_cancellations(ids uuid[]) RETURNS SETOF uuid
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+	SELECT k.id FROM unnest(ids) AS k (id) WHERE (SELECT jetbox.has_open_answer(ids)) AND jetbox.has_open_answer(ARRAY[k.id])
+$$;
+
 -- first_open_answer uses binary search to find a message among ids that an open transaction has answered. It returns an array
 -- with that ID, or an empty array.
 CREATE OR REPLACE FUNCTION jetbox.first_open_answer(ids uuid[]) RETURNS uuid[] LANGUAGE plpgsql AS $$
@@ -132,6 +160,7 @@ BEGIN
 		skipped := not_running || ARRAY (SELECT r.message_id FROM (SELECT DISTINCT r.message_id FROM jetbox.running r WHERE skip_running AND r.message_id = ANY (ids) OFFSET 0) r
 			WHERE jetbox.is_being_answered(r.message_id));
 		BEGIN
+			PERFORM pg_advisory_xact_lock_shared(hashtext('jetbox.cancel')); -- see any_cancellation_is_open
 			PERFORM jetbox.lock_answers(ARRAY (SELECT unnest(ids) EXCEPT SELECT unnest(skipped)));
 			RETURN QUERY SELECT a.message_id FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.early AND a.error IS NULL UNION SELECT unnest(skipped);
 			RETURN;
@@ -149,5 +178,6 @@ END $$;
 REVOKE EXECUTE ON FUNCTION jetbox.lock_answers(uuid[]), jetbox.try_lock_answers(uuid[]), jetbox.first_open_answer(uuid[]), jetbox.answered(uuid[], boolean) FROM PUBLIC;
 REVOKE EXECUTE ON FUNCTION jetbox.answers_are_used(), jetbox.start_using_answers(), jetbox.answer_lineage(), jetbox.exclude_answers(text, uuid[], text[]), jetbox.has_open_answer(uuid[]), jetbox.is_being_answered(uuid), jetbox.open_answers(uuid[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.answer_lineage(), jetbox.exclude_answers(text, uuid[], text[]), jetbox.is_being_answered(uuid), jetbox.open_answers(uuid[]) TO jetbox_worker;
-GRANT EXECUTE ON FUNCTION jetbox.try_lock_answers(uuid[]), jetbox.start_using_answers() TO jetbox_worker;
+REVOKE EXECUTE ON FUNCTION jetbox.any_cancellation_is_open(), jetbox.yield_to_cancellations(uuid[]), jetbox.open_cancellations(uuid[]) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.try_lock_answers(uuid[]), jetbox.start_using_answers(), jetbox.any_cancellation_is_open(), jetbox.open_cancellations(uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.answered(uuid[], boolean) TO jetbox_api, jetbox_operator;

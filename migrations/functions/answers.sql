@@ -157,6 +157,17 @@ BEGIN
 	RETURN jetbox.answer(message_id, result);
 END $$;
 
+-- finish_job is like answer_job, but raises lock_not_available instead of waiting for a transaction that is cancelling the job. The
+-- caller holds its handler's locks, so waiting could deadlock with that transaction. The timeout covers a cancellation that begins just
+-- after the check, and ends long before Postgres checks that transaction for a deadlock.
+CREATE OR REPLACE FUNCTION jetbox.finish_job(message_id uuid, subject text, result json) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '250ms' AS $$
+DECLARE
+	ignored CONSTANT boolean := jetbox.yield_to_cancellations(ARRAY[message_id]) IS NULL; -- an assignment does not start the executor, as PERFORM would
+BEGIN
+	RETURN jetbox.answer_job(message_id, subject, result);
+END $$;
+
 -- answerable_id returns the current ID of a message, which differs from id if the message has received a new ID. It raises an
 -- error if the inbox could not record an answer under that ID.
 CREATE OR REPLACE FUNCTION jetbox.answerable_id(INOUT id uuid) LANGUAGE plpgsql AS $$
@@ -470,12 +481,12 @@ REVOKE EXECUTE ON FUNCTION jetbox.adopt_answers(text, uuid[], text[]), jetbox.aw
 	jetbox.end_wait(uuid, text, json), jetbox.answer(uuid, json, text), jetbox.answer_failed(uuid, text, boolean, text),
 	jetbox.answer_early(uuid, text, json, text, boolean), jetbox.open_for(uuid, text[]), jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]), jetbox.end_waits() FROM PUBLIC;
 REVOKE EXECUTE ON FUNCTION jetbox.is_answered(uuid), jetbox.answerable_id(uuid), jetbox.answered_subject(uuid), jetbox.answer_first_attempt(uuid, date, json), jetbox.check_snapshot(uuid, text[]),
-	jetbox.answer_job(uuid, text, json), jetbox.store_first_answer(uuid, date, text, json), jetbox.failed_since_snapshot(uuid), jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) FROM PUBLIC;
+	jetbox.answer_job(uuid, text, json), jetbox.finish_job(uuid, text, json), jetbox.store_first_answer(uuid, date, text, json), jetbox.failed_since_snapshot(uuid), jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.open_for(uuid, text[]) TO jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.await_answers(text, uuid[], text[], text[], text[], text[], bytea[], text[], int[], interval[], interval[], text[], text[], text[]) TO jetbox_worker;
-GRANT EXECUTE ON FUNCTION jetbox.answer(uuid, json, text), jetbox.answer_job(uuid, text, json), jetbox.answer_failed(uuid, text, boolean, text)
+GRANT EXECUTE ON FUNCTION jetbox.answer(uuid, json, text), jetbox.answer_job(uuid, text, json), jetbox.finish_job(uuid, text, json), jetbox.answer_failed(uuid, text, boolean, text)
 	TO jetbox_producer, jetbox_consumer, jetbox_worker, jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.end_waits() TO jetbox_relay;
 GRANT SELECT (early) ON jetbox.awaited TO jetbox_relay;

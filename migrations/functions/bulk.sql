@@ -84,10 +84,21 @@ BEGIN
 	RETURN ARRAY (SELECT c.name FROM jetbox.consumer c UNION SELECT unnest(more) UNION SELECT 'worker' WHERE NOT EXISTS (SELECT FROM jetbox.consumer));
 END $$;
 
+-- lock_scheduled locks the scheduled jobs among ids, and returns those that an open transaction is moving or cancelling. It waits
+-- briefly, because the relay locks the jobs that are due.
+CREATE OR REPLACE FUNCTION jetbox.lock_scheduled(ids uuid[]) RETURNS uuid[] LANGUAGE plpgsql SET lock_timeout = '250ms' AS $$
+BEGIN
+	PERFORM FROM jetbox.scheduled s WHERE s.message_id = ANY (ids) FOR UPDATE;
+	RETURN '{}';
+EXCEPTION WHEN lock_not_available THEN
+	RETURN ARRAY (SELECT s.message_id FROM jetbox.scheduled s WHERE s.message_id = ANY (ids)
+		EXCEPT SELECT l.message_id FROM (SELECT s.message_id FROM jetbox.scheduled s WHERE s.message_id = ANY (ids) FOR UPDATE SKIP LOCKED) l);
+END $$;
+
 -- cancel_many cancels the messages in ids. It does so for all known consumers, and for any others that are named in the
 -- argument "consumers". The argument "subjects" holds the subject of each message. The function returns the messages
 -- that it cancelled, and omits those that have finished, been answered or received a new ID in the meantime. It also
--- omits messages whose answer is still uncommitted.
+-- omits messages that an open transaction has answered, cancelled or moved.
 --
 -- The inbox has no partition yet for a message that is scheduled more than two weeks ahead. Such a message, and the
 -- final job of an open batch, is returned with in_inbox set to false, and the caller must record its cancellation in
@@ -98,10 +109,11 @@ DECLARE
 	names CONSTANT text[] := jetbox.consumer_names(consumers);
 	days CONSTANT date[] := ARRAY (SELECT d.day FROM (SELECT DISTINCT jetbox.inbox_day(k.id) AS day FROM unnest(ids) AS k (id) OFFSET 0) d WHERE jetbox.inbox_covers(d.day));
 	answered CONSTANT uuid[] := ARRAY (SELECT jetbox.answered(ids, skip_running => true));
+	moved CONSTANT uuid[] := jetbox.lock_scheduled(ids);
 	withdrawn uuid[] := ARRAY (SELECT jetbox.withdraw_batches(ARRAY (SELECT unnest(ids) EXCEPT SELECT unnest(answered))));
 	cancelled_ids uuid[];
 BEGIN
-	WITH unscheduled AS (DELETE FROM jetbox.scheduled s WHERE s.message_id = ANY (ids) RETURNING s.message_id)
+	WITH unscheduled AS (DELETE FROM jetbox.scheduled s WHERE s.message_id = ANY (ids) AND s.message_id NOT IN (SELECT unnest(moved)) RETURNING s.message_id)
 	SELECT withdrawn || array_agg(DISTINCT u.message_id) INTO withdrawn FROM unscheduled u WHERE jetbox.inbox_day(u.message_id) <> ALL (days);
 	RETURN QUERY SELECT unnest(withdrawn), false;
 
@@ -111,7 +123,7 @@ BEGIN
 		SELECT k.id, n.name, k.day, k.subject, 'cancelled', true
 		FROM (SELECT m.id, m.subject, jetbox.inbox_day(m.id) AS day FROM unnest(ids, subjects) AS m (id, subject) OFFSET 0) k, unnest(names) AS n (name)
 		WHERE k.day = ANY (days) AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = k.id OFFSET 0)
-			AND k.id NOT IN (SELECT unnest(withdrawn || answered) UNION ALL SELECT r.message_id FROM jetbox.renamed_job r WHERE r.message_id = ANY (ids))
+			AND k.id NOT IN (SELECT unnest(withdrawn || answered || moved) UNION ALL SELECT r.message_id FROM jetbox.renamed_job r WHERE r.message_id = ANY (ids))
 		ORDER BY k.id, n.name
 		ON CONFLICT DO NOTHING RETURNING i.message_id, i.consumer, i.subject)
 	SELECT coalesce(array_agg(w.message_id), '{}') INTO cancelled_ids
@@ -148,12 +160,28 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_s
 BEGIN
 	UPDATE jetbox.inbox i SET ended_as = 'cancelled', cancelled = true -- the last version reads cancelled
 	WHERE i.message_id = NEW.message_id AND i.consumer = coalesce(NEW.consumer, i.consumer) AND i.processed_at >= NEW.at;
-	PERFORM jetbox.release_cancelled(ARRAY[NEW.message_id], NEW.consumer);
 	RETURN NULL;
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.enqueued_late(timestamptz), jetbox.withdraw_batches(uuid[]), jetbox.release_cancelled(uuid[], text),
-	jetbox.cancel_many(uuid[], text[], text[]), jetbox.release_parked(uuid[]), jetbox.count_merged(uuid[]), jetbox.mark_cancelled() FROM PUBLIC;
+-- release_at_commit calls release_cancelled for a single job when its cancellation commits. Until then, an application's transaction
+-- holds no lock on the tables in which jobs wait, so it cannot block the relay, the workers or an operator.
+CREATE OR REPLACE FUNCTION jetbox.release_at_commit() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+	IF current_setting('transaction_isolation') = 'read committed' THEN
+		PERFORM jetbox.release_cancelled(ARRAY[NEW.message_id], NEW.consumer);
+		RETURN NULL;
+	END IF;
+	BEGIN
+		PERFORM jetbox.release_cancelled(ARRAY[NEW.message_id], NEW.consumer);
+	EXCEPTION WHEN serialization_failure THEN
+		NULL; -- jetbox has moved the job since the transaction's snapshot, so a worker removes it when it is next delivered
+	END;
+	RETURN NULL;
+END $$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.enqueued_late(timestamptz), jetbox.withdraw_batches(uuid[]), jetbox.release_cancelled(uuid[], text), jetbox.lock_scheduled(uuid[]),
+	jetbox.cancel_many(uuid[], text[], text[]), jetbox.release_parked(uuid[]), jetbox.count_merged(uuid[]), jetbox.mark_cancelled(), jetbox.release_at_commit() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.withdraw_batches(uuid[]), jetbox.cancel_many(uuid[], text[], text[]), jetbox.release_parked(uuid[]), jetbox.count_merged(uuid[]),
 	jetbox.consumer_names(text[]), jetbox.has_fields(json, text[], text[]), jetbox.enqueued_at(uuid, timestamptz), jetbox.enqueued_late(timestamptz)
 	TO jetbox_api, jetbox_operator;

@@ -19,8 +19,8 @@ BEGIN
 	IF NOT FOUND THEN
 		outcome := jetbox.cancel_unscheduled(wanted, consumers);
 	END IF;
-	-- The trigger mark_cancelled releases the job's turn. The default time would be the start of the caller's transaction, which may be
-	-- earlier than the job itself.
+	-- The trigger release_at_commit removes the job from the tables in which it is waiting. The default time would be the start of the
+	-- caller's transaction, which may be earlier than the job itself.
 	INSERT INTO jetbox.operator_action (at, actor, action, message_id, details)
 	SELECT clock_timestamp(), cancel_job.actor, 'cancel', wanted, coalesce(details, '{}') WHERE outcome = 'cancelled';
 	RETURN outcome;

@@ -7,8 +7,8 @@
 --   later      its next attempt is more than long_delay away; failing_for is the remaining time
 --   postponed  its next attempt is not due, and the message is waiting in Postgres
 --
--- A row of the kind forgotten means that the inbox cannot tell whether the message has been processed. The arguments "days", "unfinished"
--- and "cause" are ignored.
+-- A row of the kind forgotten means that the inbox cannot tell whether the message has been processed. A row of the kind cancelling means
+-- that an open transaction has cancelled the message. The arguments "days", "unfinished" and "cause" are ignored.
 --
 -- An attempt whose failure is recorded has ended, even if it is still listed as running. An attempt that was only recorded in advance
 -- has not ended. A worker records a call's outcome before it stops listing the call,
@@ -24,6 +24,9 @@ SET max_parallel_workers_per_gather = 0 AS $$ -- with enable_seqscan off, the sc
 DECLARE
 	exist record;
 BEGIN
+	IF jetbox.any_cancellation_is_open() THEN -- this comes first, so that a cancellation that commits in the meantime is found in the inbox
+		RETURN QUERY SELECT k.id, 'cancelling', 0, '', '', interval '0', interval '0', '', '', 0::bigint, NULL::text[] FROM jetbox.open_cancellations(ids) AS k (id);
+	END IF;
 	days := jetbox.inbox_days(ids);
 	SELECT f.ended <> '{}' OR f.attempts OR f.answers OR f.cursors OR f.other_consumers
 			OR EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = ANY (early)) AS history,

@@ -97,7 +97,7 @@ BEGIN
 	IF this.ordered THEN
 		SELECT w.message_id INTO next FROM (
 			SELECT w.* FROM jetbox.live_waiting w WHERE w.pattern = this.pattern AND w.line = this.line ORDER BY w.id LIMIT 1) w
-		WHERE w.due_at <= now() AND w.turn_at IS NULL;
+		WHERE w.due_at <= now() AND w.turn_at IS NULL AND EXISTS (SELECT FROM jetbox.waiting h WHERE h.message_id = w.message_id FOR UPDATE SKIP LOCKED);
 	ELSIF this.ordered IS NOT NULL THEN
 		SELECT w.message_id INTO next FROM jetbox.live_waiting w
 		WHERE w.pattern = this.pattern AND w.line = this.line AND w.turn_at IS NULL AND w.due_at <= now()

@@ -71,7 +71,8 @@ END $$;
 -- 2. lines: the tokens in each line's bucket.
 -- 3. candidates: the next messages of each line. An ordered line has one candidate, the message with the lowest id, if it is due and no
 --    message of the line has its turn. Any other line has as many as its concurrency limit and its tokens allow. may is false for a
---    debounced message that could still be merged, and for an idle message, which cannot start and is set aside afterwards.
+--    debounced message that could still be merged, for a message that another transaction has locked, and for an idle message, which
+--    cannot start and is set aside afterwards.
 -- 4. chosen, consumed: count the messages that start in each line, and take their tokens.
 -- 5. unfinished, not_due: add new entries for the lines that have more messages. Without an entry, the rest of such a line would wait
 --    until another message arrives.
@@ -130,7 +131,7 @@ BEGIN
 			FROM changed l LEFT JOIN jetbox.waiting_pace p ON p.pattern = wanted AND p.line = l.line GROUP BY l.line) l
 		ORDER BY l.since
 	), candidates AS MATERIALIZED (
-		SELECT w.message_id, l.line, i.idle, NOT i.idle AND (w.unique_key IS NULL OR w.due_at <= read_until AND (merged OR NOT EXISTS (SELECT FROM jetbox.waiting n
+		SELECT w.message_id, l.line, i.idle, k.locked, NOT i.idle AND NOT k.locked AND (w.unique_key IS NULL OR w.due_at <= read_until AND (merged OR NOT EXISTS (SELECT FROM jetbox.waiting n
 			WHERE n.subject = w.subject AND n.unique_key = w.unique_key AND n.due_at IS NULL AND n.arrived_at <= read_until OFFSET 0))) AS may
 		FROM lines l CROSS JOIN LATERAL (
 			-- The first one may have been committed after a later one got its turn.
@@ -146,13 +147,15 @@ BEGIN
 				- (SELECT count(*) FROM jetbox.live_waiting a WHERE a.pattern = wanted AND a.line = l.line AND a.turn_at IS NOT NULL AND a.subject <> ALL (unhandled)
 					AND NOT (only_fair AND EXISTS (SELECT FROM jetbox.awaited v WHERE v.message_id = a.message_id AND NOT v.early OFFSET 0))))) END
 			FOR UPDATE SKIP LOCKED) free) w -- a worker has locked what it takes along
-		CROSS JOIN LATERAL (SELECT CASE WHEN w.is_next AND (check_parked OR check_cancelled AND EXISTS (
+		CROSS JOIN LATERAL (SELECT CASE WHEN w.is_next AND s.ordered AND l.line <> '' -- the first message of an ordered line must not be skipped
+			THEN NOT EXISTS (SELECT FROM jetbox.waiting h WHERE h.message_id = w.message_id FOR UPDATE SKIP LOCKED) ELSE false END AS locked OFFSET 0) k
+		CROSS JOIN LATERAL (SELECT CASE WHEN w.is_next AND NOT k.locked AND (check_parked OR check_cancelled AND EXISTS (
 				SELECT FROM jetbox.inbox e WHERE e.message_id = w.message_id AND e.day = jetbox.inbox_day(w.message_id) OFFSET 0))
 			THEN jetbox.cannot_start(w.message_id, w.subject, w.key) ELSE false END AS idle OFFSET 0) i
 		WHERE w.is_next
 		LIMIT most
 	), chosen AS MATERIALIZED (
-		SELECT d.line, count(*) FILTER (WHERE d.may)::int AS n, bool_and(d.may) AS complete FROM candidates d GROUP BY d.line
+		SELECT d.line, count(*) FILTER (WHERE d.may)::int AS n, bool_and(d.may) AS complete, bool_or(d.locked) AS locked FROM candidates d GROUP BY d.line
 	), consumed AS (
 		INSERT INTO jetbox.waiting_pace (pattern, line, paid_until, unstarted)
 		SELECT wanted, v.line, jetbox.bucket_consume(s.per_second_per_key, l.empty_at, v.n), l.unstarted + v.n FROM chosen v JOIN lines l USING (line)
@@ -165,7 +168,7 @@ BEGIN
 			WHEN l.tokens <= coalesce(v.n, 0) AND l.unstarted + coalesce(v.n, 0) + 1 > greatest(1, s.per_second_per_key)
 				THEN now() + CASE WHEN v.n > 0 THEN interval '100 milliseconds' ELSE interval '5 seconds' END
 			WHEN l.tokens <= coalesce(v.n, 0) THEN l.empty_at + (coalesce(v.n, 0) + 1) * interval '1 second' / s.per_second_per_key
-			WHEN v.n IS NULL THEN l.since WHEN NOT v.complete THEN now() + interval '10 milliseconds' ELSE now() END
+			WHEN v.n IS NULL THEN l.since WHEN v.locked THEN now() + interval '250 milliseconds' WHEN NOT v.complete THEN now() + interval '10 milliseconds' ELSE now() END
 		FROM lines l LEFT JOIN chosen v ON v.line = l.line
 		WHERE l.tokens <= coalesce(v.n, 0) OR NOT v.complete OR (SELECT count(*) FROM candidates) = most
 	), not_due AS ( -- A message that is not due yet normally has an entry for its due time, but the clock may have been set back after that entry was removed.

@@ -24,7 +24,7 @@ DECLARE
 BEGIN
 	WITH found AS MATERIALIZED (
 		SELECT id, message_id, jetbox.inbox_day(message_id) AS day, pattern, line, subject, unique_key, wait, longest_wait, arrived_at
-		FROM jetbox.waiting WHERE due_at IS NULL ORDER BY arrived_at, id LIMIT most
+		FROM jetbox.waiting WHERE due_at IS NULL ORDER BY arrived_at, id LIMIT most FOR UPDATE SKIP LOCKED
 	), neighbors AS (
 		SELECT f.*, o.ordered, p.message_id AS previous, o.ordered AND coalesce(p.message_id <> lag(f.message_id) OVER (PARTITION BY f.line, f.subject, f.unique_key ORDER BY f.id), true) AS starts_run
 		FROM found f CROSS JOIN LATERAL (SELECT f.line <> '' AND f.pattern IN (SELECT s.pattern FROM jetbox.subject s WHERE s.ordered) AS ordered OFFSET 0) o

@@ -137,6 +137,9 @@ CREATE OR REPLACE TRIGGER check_pin BEFORE INSERT ON jetbox.inbox_foreign
 
 CREATE OR REPLACE TRIGGER mark_cancelled AFTER INSERT ON jetbox.operator_action
 	FOR EACH ROW WHEN (NEW.action IN ('cancel', 'discard') AND NEW.message_id IS NOT NULL) EXECUTE FUNCTION jetbox.mark_cancelled();
+DROP TRIGGER IF EXISTS release_at_commit ON jetbox.operator_action;
+CREATE CONSTRAINT TRIGGER release_at_commit AFTER INSERT ON jetbox.operator_action INITIALLY DEFERRED
+	FOR EACH ROW WHEN (NEW.action IN ('cancel', 'discard') AND NEW.message_id IS NOT NULL) EXECUTE FUNCTION jetbox.release_at_commit();
 
 -- Any action of an operator may release waiting messages, so it wakes an idle relay.
 CREATE OR REPLACE TRIGGER ring AFTER INSERT ON jetbox.operator_action

@@ -58,6 +58,8 @@ type Delivery struct {
 	LeaveWindow func()
 	// Slot is the queue's slot in which an external call runs. It is set by the goroutine that holds the slot.
 	Slot *Slot
+	// Vacate, if not nil, lets the queue start another call in place of this one, which has returned but cannot be recorded yet.
+	Vacate func()
 }
 
 // Run is the result of running a message.
@@ -212,6 +214,18 @@ func (d *Delivery) NeverCrashed() bool {
 // OnRecord reports whether jetbox.failed_attempt may have rows for d.
 func (d *Delivery) OnRecord() bool {
 	return d.HasFailedBefore() || d.WasSnoozed || d.Uncounted || d.Noted || d.Failure != nil
+}
+
+// StandsAside reports whether d is on hold for a reason that Postgres does not track. It then returns its turn and its rate limit token,
+// and is checked again after its outcome's delay.
+func (d *Delivery) StandsAside() bool {
+	return d.BehindSuspect || d.State == OnHold && d.CancellationIsOpen && !d.BeingCancelled && !d.Finished
+}
+
+// HasLostSlot reports whether another call has taken over the slot in which d, or the chain of messages that it belongs to, was running.
+func (d *Delivery) HasLostSlot() bool {
+	slot := cmp.Or(d.Head, d).Slot
+	return slot != nil && slot.IsFreed()
 }
 
 // IsRefused reports whether d becomes a dead letter without an attempt.

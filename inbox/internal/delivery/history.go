@@ -35,7 +35,8 @@ type History struct {
 	Shared        bool // another consumer of the work queue may be running the message
 	HasSuccessors bool // other messages are waiting behind this message, and can run in its transaction
 
-	BeingCancelled bool // the message is on hold because a bulk cancellation has paused its subject
+	BeingCancelled     bool // the message is on hold because a bulk cancellation has paused its subject
+	CancellationIsOpen bool // a transaction has cancelled the message, but may still roll back
 
 	Rule *Rule // the rule under which the message got its turn, or nil if this database does not know of a turn
 }
@@ -56,7 +57,7 @@ const (
 	DeadLetter              // the message is a dead letter
 	Parked                  // the message is waiting in Postgres for its turn, its retry or its answer
 	NotNow                  // the message is running on another worker, or only another worker has a handler for it, or its retry is not due yet
-	OnHold                  // the message's subject is paused, has no handler yet, or its rule has changed
+	OnHold                  // the message's subject is paused, has no handler yet, its rule has changed, or its cancellation is open
 )
 
 // Fact is one row returned by the SQL function jetbox.inbox_state, whose comment describes the possible values of Kind.
@@ -105,6 +106,8 @@ func (d *Delivery) Learn(f Fact) {
 		d.Deferral = verdict.Deferral{At: time.Now().Add(-f.FailingFor), Error: f.Error}
 	case f.Kind == "snoozed":
 		d.WasSnoozed = true
+	case f.Kind == "cancelling":
+		d.CancellationIsOpen = true
 	case f.Kind == "shared":
 		d.Shared = true
 	case strings.HasPrefix(f.Kind, "last ") && !d.Noted:

@@ -57,7 +57,7 @@ type Slot struct {
 }
 
 // IsFreed reports whether another goroutine has taken over the slot. Its former holder must then take no further work.
-func (s *Slot) IsFreed() bool { return s.token == s.of.freed }
+func (s *Slot) IsFreed() bool { return s.token != s.of.taken }
 
 // Free passes the slot of a hung call to a new goroutine. If as many slots have been freed as the queue has, Free first waits for one of
 // those calls to end. It stops waiting when the call has returned or ctx is done, and calls report if no slot is left in the meantime.
@@ -80,7 +80,21 @@ func (s *Slot) Free(ctx context.Context, returned <-chan struct{}, report func(e
 			return
 		}
 	}
+	s.passOn(s.of.freed)
+}
+
+// Leave passes the slot to a new goroutine after its call has returned. Unlike Free, it has no limit, because no handler keeps running.
+func (s *Slot) Leave() {
+	if !s.IsFreed() {
+		unlimited := make(chan struct{}, 1)
+		unlimited <- struct{}{}
+		s.passOn(unlimited)
+	}
+}
+
+// passOn exchanges the slot for a token that the caller has acquired in another semaphore.
+func (s *Slot) passOn(acquired chan struct{}) {
 	<-s.token
-	s.token = s.of.freed
+	s.token = acquired
 	s.replace()
 }

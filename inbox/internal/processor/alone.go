@@ -237,14 +237,21 @@ func (p *Processor) trySettleAlone(ctx context.Context, d *delivery.Delivery) er
 	})
 }
 
-// transactAlone runs a transaction for d. If another transaction has answered d meanwhile, that answer takes precedence.
+// transactAlone runs a transaction for d. If another transaction has answered or cancelled d meanwhile, that takes precedence.
 func (p *Processor) transactAlone(ctx context.Context, d *delivery.Delivery) error {
 	for {
 		_, err := p.transact(ctx, transact.Alone, []*delivery.Delivery{d})
-		if !store.MissedAnswer(err) || errors.Is(err, transact.ErrHalt) {
+		switch {
+		case errors.Is(err, transact.ErrHalt):
+			return err
+		case store.MissedAnswer(err):
+			err = p.yieldToAnswer(ctx, d)
+		case store.IsLocked(err):
+			err = p.yieldToLock(ctx, d)
+		default:
 			return err
 		}
-		if err := p.yieldToAnswer(ctx, d); err != nil {
+		if err != nil {
 			return err
 		}
 	}

@@ -1,6 +1,7 @@
 package processor
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -85,22 +86,31 @@ func hasFailed(d *delivery.Delivery) bool {
 	return verdict.IsAttempt(d.Failure) || d.Failure != nil && d.IsLastAttempt()
 }
 
-var errOpenAnswer = fmt.Errorf("%w: a transaction that has answered the job is still open", transact.ErrHalt)
+var (
+	errOpenAnswer = fmt.Errorf("%w: a transaction that has answered or cancelled the job is still open", transact.ErrHalt)
+	errContested  = fmt.Errorf("%w: another transaction is answering or cancelling the job", verdict.ErrLocked)
+)
 
-// awaitOpenAnswer is called after d's handler has returned. If an open transaction has answered d, it waits for that transaction to
-// end, because the answer overrides the reply if it commits. It polls instead of waiting for the lock, so that a slow application
-// cannot tie up the worker's connections.
+// longestPoll is the longest interval at which a worker checks whether an open transaction has ended.
+const longestPoll = time.Second
+
+// awaitOpenAnswer is called after d's handler has returned. If an open transaction has answered or cancelled d, it waits for that
+// transaction to end, because that overrides the reply if it commits. A slow application must not stop other jobs, so the function polls
+// instead of waiting for the lock, and vacates the call's slot after about a second.
 func (p *Processor) awaitOpenAnswer(ctx context.Context, d *delivery.Delivery) error {
 	attrs := d.Attrs(d.Failure)
 	warning := time.AfterFunc(5*time.Second, func() {
-		p.Calls.Annotate(d.Env.ID, "the call has ended, but the transaction that called jetbox.answer is still open")
-		p.Log.LogAttrs(ctx, slog.LevelWarn, "a call has ended, but a transaction that has answered its job is still open, so the job keeps "+
-			"occupying one of the worker's call slots: commit or roll back that transaction", attrs...)
+		p.Calls.Annotate(d.Env.ID, "the call has ended, but the transaction that called jetbox.answer or jetbox.cancel is still open")
+		p.Log.LogAttrs(ctx, slog.LevelWarn, "a call has ended, but a transaction that has answered or cancelled its job is still open, so the "+
+			"job cannot finish: commit or roll back that transaction", attrs...)
 	})
 	defer warning.Stop()
-	for pause := 10 * time.Millisecond; ; pause = min(2*pause, time.Second) {
+	for pause := 10 * time.Millisecond; ; pause = min(2*pause, longestPoll) {
 		if open, err := store.IsBeingAnswered(ctx, p.Postgres.Pool, d); err != nil || !open {
 			return nil // the transaction that records the outcome repeats the check, and handles errors
+		}
+		if vacate := cmp.Or(d.Head, d).Vacate; pause == longestPoll && vacate != nil {
+			vacate()
 		}
 		if !wait.Sleep(ctx, pause) {
 			return errOpenAnswer
@@ -108,9 +118,22 @@ func (p *Processor) awaitOpenAnswer(ctx context.Context, d *delivery.Delivery) e
 	}
 }
 
-// yieldToAnswer is called after d's transaction has been rolled back because d has an answer. If the answer has been committed,
-// yieldToAnswer finishes d with it. If the answering transaction is still open, yieldToAnswer defers d, or waits for that transaction
-// if deferring is impossible or would repeat an external call.
+// yieldToLock is called after d's transaction has been rolled back because another transaction holds d's row in the inbox. It defers
+// d without using an attempt. If d's outcome is final, it waits before the next try instead.
+func (p *Processor) yieldToLock(ctx context.Context, d *delivery.Delivery) error {
+	if !d.Finished {
+		d.Finish(nil, verdict.Busy(0, errContested))
+		return nil
+	}
+	if !wait.Sleep(ctx, longestPoll) {
+		return errOpenAnswer
+	}
+	return p.awaitOpenAnswer(ctx, d)
+}
+
+// yieldToAnswer is called after d's transaction has been rolled back because d has an answer or is being cancelled. If an answer has been
+// committed, yieldToAnswer finishes d with it. If the other transaction is still open, yieldToAnswer defers d, or waits for that
+// transaction if deferring is impossible or would repeat an external call.
 func (p *Processor) yieldToAnswer(ctx context.Context, d *delivery.Delivery) error {
 	d.AnswerRaced = true
 	if d.Handler.Outside {
@@ -121,7 +144,7 @@ func (p *Processor) yieldToAnswer(ctx context.Context, d *delivery.Delivery) err
 	}
 	open, err := store.IsBeingAnswered(ctx, p.Postgres.Pool, d)
 	if open {
-		d.Finish(nil, verdict.Busy(0, fmt.Errorf("%w: another transaction is answering or cancelling the job", verdict.ErrLocked)))
+		d.Finish(nil, verdict.Busy(0, errContested))
 		if d.IsLastAttempt() { // GiveUpAfter has passed, so d cannot be deferred
 			return p.awaitOpenAnswer(ctx, d)
 		}

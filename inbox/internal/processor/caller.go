@@ -12,7 +12,6 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/queue"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
-	"github.com/jetboxhq/jetbox/internal/database"
 )
 
 const (
@@ -24,10 +23,6 @@ const (
 	// letter in the meantime, which is why the time is limited.
 	historyValid = time.Second
 )
-
-// recordSettingsSQL limits lock waits, so that one locked message does not delay the results of the other messages. A
-// message can be locked, for example, by a transaction that is cancelling it.
-var recordSettingsSQL = database.OursWith("lock_timeout", "100ms")
 
 // Caller runs the handlers that work outside of a transaction. A call needs Postgres twice: to check the inbox shortly before
 // it starts, and to record its result. Concurrent calls share both of these transactions. Anything unusual, such as a failure or a
@@ -52,20 +47,24 @@ func NewCaller(p *Processor, batches *queue.Queue, n int) *Caller {
 	}
 }
 
-// Run runs one call at a time until the context Open is done, or a hung call has given up the slot. It returns once the results of all these
+// Run runs one call at a time until the context Open is done, or a call has given up the slot. It returns once the results of all these
 // calls have been recorded.
 func (c *Caller) Run(ctx context.Context, slot *delivery.Slot) {
 	var recording sync.WaitGroup
 	defer recording.Wait()
 	for batch := c.Queue.Take(c.Open.Done()); batch != nil; batch = c.Queue.Take(c.Open.Done()) {
 		d := batch[0]
-		d.Slot = slot
 		leaveWindow := d.LeaveWindow
+		d.Slot, d.Vacate = slot, func() {
+			leaveWindow()
+			slot.Leave()
+		}
 		switch {
 		case d.Handler.Skips.Prevail() && !d.PassedOn && !d.WithoutRule && c.Open.Err() == nil:
 			// The message will probably be skipped, and skipping is cheaper in a batch. If the message has to run after
 			// all, the batch processor returns it to the queue of external calls. Messages marked WithoutRule are excluded,
 			// because this detour would reorder the messages of a resumed key.
+			d.Slot, d.Vacate = nil, nil
 			c.batches.Put(d)
 			c.Queue.Finish(batch)
 		case !c.activate(d):
@@ -142,14 +141,17 @@ func (c *Caller) callAndRecord(ctx context.Context, batch []*delivery.Delivery, 
 	case d.Failure != nil, d.AnswersLater(), time.Since(checked) > historyValid:
 		finish(c.settleAlone(ctx, d))
 	case d.Handler.AnswersInTransaction: // the result is already committed, so a crash would not repeat the call
+		d.Slot, d.Vacate = nil, nil
 		recording.Go(func() { recordIn(&c.answered) })
 	default:
 		if len(c.unrecorded) >= cap(c.unrecorded)/2 {
 			c.records.hurry()
 		}
 		c.unrecorded <- struct{}{}
+		release := sync.OnceFunc(func() { <-c.unrecorded })
+		d.Slot, d.Vacate = nil, release
 		recording.Go(func() {
-			defer func() { <-c.unrecorded }()
+			defer release()
 			recordIn(&c.records)
 		})
 	}
@@ -166,7 +168,7 @@ func (c *Caller) record(ctx context.Context, ds []*delivery.Delivery) error {
 		}
 	}
 	s, start := newSettlement(ds), time.Now()
-	err := transact.PipelineWith(ctx, c.Postgres.Pool, recordSettingsSQL, func(b *pgx.Batch) { c.queueWrites(b, s, nil) })
+	err := transact.Pipeline(ctx, c.Postgres.Pool, func(b *pgx.Batch) { c.queueWrites(b, s, nil) })
 	if err != nil {
 		c.Metrics.Rollbacks.Inc()
 		c.Log.LogAttrs(ctx, slog.LevelDebug, "could not record the results in one transaction, so each result is being recorded separately", slog.Any("error", err))

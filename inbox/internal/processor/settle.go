@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
@@ -103,7 +104,9 @@ func (p *Processor) queueWrites(b *pgx.Batch, s *settlement, attempts map[*deliv
 	}
 	// Write to the inbox first. If another worker has finished one of the messages, the write violates the inbox's
 	// primary key. This transaction then fails before it has locked that message's rows in any other table.
+	b.Queue(store.LimitLockWaitsSQL)
 	p.recordEnds(b, s)
+	b.Queue(store.AllowLockWaitsSQL)
 	p.updateLeftovers(b, s)
 	p.Inbox.TakeSteps(b, s.done, s.dead, attempts)
 	p.Inbox.EndPayloads(b, s.done)
@@ -157,7 +160,7 @@ func (p *Processor) updateLeftovers(b *pgx.Batch, s *settlement) {
 func (p *Processor) releaseTurns(b *pgx.Batch, s *settlement) {
 	p.Successors.ShowTurns(b, s.succeeded) // this must come first, because it reads rows that the following statements delete
 	single := len(s.ack)+len(s.nak)+len(s.term) == 1
-	if s.inChain && single && len(s.done) == 1 && p.Open.Err() == nil && p.Successors.PassTurn(b, s.done[0]) {
+	if s.inChain && single && len(s.done) == 1 && p.Open.Err() == nil && !s.done[0].HasLostSlot() && p.Successors.PassTurn(b, s.done[0]) {
 		return
 	}
 	p.Inbox.EndTurns(b, slices.Concat(s.earlier, s.done))

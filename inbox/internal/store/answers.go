@@ -61,7 +61,7 @@ func (s Store) EarlyAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
 	}, []any{&text}, answeredEarlySQL, s.Consumer, delivery.IDs(ds))
 }
 
-const earlyResultsSQL = `SELECT id, result, declined FROM jetbox.early_results($1, $2, $3)`
+const earlyResultsSQL = `SELECT id, result, declined FROM jetbox.early_results($1, $2, false)`
 
 // EarlyResults queues a query for the deliveries in ds whose handler has committed a result with jetbox.answer, and finishes
 // them with that result, whatever the handler has returned. If mustLock is true, later answers are blocked until this
@@ -69,10 +69,13 @@ const earlyResultsSQL = `SELECT id, result, declined FROM jetbox.early_results($
 func (s Store) EarlyResults(b *pgx.Batch, ds []*delivery.Delivery, mustLock bool) {
 	var result *string
 	var declined bool
+	if mustLock {
+		b.Queue(tryLockAnswersSQL, delivery.IDs(ds))
+	}
 	Ask(b, ds, func(d *delivery.Delivery) {
 		d.FinishWithAnswer(result)
 		d.Declined, d.Answered = declined, true
-	}, []any{&result, &declined}, earlyResultsSQL, s.Consumer, delivery.IDs(ds), mustLock)
+	}, []any{&result, &declined}, earlyResultsSQL, s.Consumer, delivery.IDs(ds))
 }
 
 // OwnResults replaces the results of ds with the answers that their handlers have given in this transaction. It does not mark the
@@ -81,13 +84,13 @@ func (s Store) OwnResults(b *pgx.Batch, ds []*delivery.Delivery) {
 	var result *string
 	var declined bool
 	Ask(b, ds, func(d *delivery.Delivery) { d.Result, d.Declined = result, declined },
-		[]any{&result, &declined}, earlyResultsSQL, s.Consumer, delivery.IDs(ds), false)
+		[]any{&result, &declined}, earlyResultsSQL, s.Consumer, delivery.IDs(ds))
 }
 
 const excludeAnswersSQL = `SELECT jetbox.exclude_answers($1, $2, $3)`
 
-// ExcludeAnswers makes the transaction fail if any delivery in ds has an answer, or if Postgres may have lost its answer. Later
-// answers are blocked until the transaction has ended.
+// ExcludeAnswers makes the transaction fail if any delivery in ds has an answer or is being cancelled, or if Postgres may have lost its
+// answer. Later answers are blocked until the transaction has ended.
 func (s Store) ExcludeAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
 	b.Queue(excludeAnswersSQL, s.Consumer, delivery.IDs(ds), lineages(ds))
 }
@@ -96,7 +99,7 @@ func lineages(ds []*delivery.Delivery) []*string {
 	return delivery.Column(ds, func(d *delivery.Delivery) *string { return d.Lineage })
 }
 
-// MissedAnswer reports whether a transaction has failed because of an answer that the worker had not seen.
+// MissedAnswer reports whether a transaction has failed because of an answer or an open cancellation that the worker had not seen.
 func MissedAnswer(err error) bool { return database.Code(err) == "JB004" }
 
 // MayHaveLostAnswer reports whether [Store.ExcludeAnswers] has detected a failover or restore of Postgres.
@@ -104,7 +107,7 @@ func MayHaveLostAnswer(err error) bool { return database.Code(err) == "JB005" }
 
 const beingAnsweredSQL = `SELECT jetbox.is_being_answered($1)`
 
-// IsBeingAnswered reports whether a transaction that is still open has answered d.
+// IsBeingAnswered reports whether a transaction that is still open has answered or cancelled d.
 func IsBeingAnswered(ctx context.Context, db database.DB, d *delivery.Delivery) (open bool, err error) {
 	err = db.QueryRow(ctx, beingAnsweredSQL, d.ID()).Scan(&open)
 	return open, err

@@ -50,7 +50,7 @@ func (s Store) Park(b *pgx.Batch, ds []*delivery.Delivery, parked map[*delivery.
 	if len(ds) > 0 {
 		s.noteUnhandled(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.State == delivery.OnHold }))
 		s.schedule(b, ds, 0, parked)
-		b.Queue(parkSQL, delivery.IDs(delivery.Those(ds, func(d *delivery.Delivery) bool { return !d.BehindSuspect })), s.Consumer)
+		b.Queue(parkSQL, delivery.IDs(delivery.Those(ds, func(d *delivery.Delivery) bool { return !d.StandsAside() })), s.Consumer)
 	}
 }
 

@@ -189,7 +189,7 @@ func (l *load) stateOf(d *delivery.Delivery) delivery.State {
 	case isPaused(l.checks, "cancellation", d):
 		d.BeingCancelled = true
 		return delivery.OnHold
-	case isPaused(l.checks, "pause", d), !d.Finished && l.needsTurn(l.checks, d):
+	case d.CancellationIsOpen && !d.Finished, isPaused(l.checks, "pause", d), !d.Finished && l.needsTurn(l.checks, d):
 		return delivery.OnHold
 	}
 	return delivery.New

@@ -18,6 +18,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/uuidv7"
 )
 
@@ -90,13 +91,28 @@ const (
 
 // Check inserts the IDs of ds into the inbox and rolls the insert back. It fails if another transaction has processed
 // or cancelled one of the messages since their history was loaded. If such a transaction is still open, Check waits for
-// it to end.
+// it until the lock_timeout.
 func (s Store) Check(b *pgx.Batch, ds []*delivery.Delivery) {
 	if len(ds) > 0 {
 		b.Queue(SavepointSQL)
 		s.Record(b, ds)
 		b.Queue(UndoSQL)
 	}
+}
+
+// The worker brackets its writes to the inbox with these statements, because an application's open transaction may have inserted the
+// same rows. The other writes have no limit, because they only wait for jetbox's own short transactions.
+//
+// ExcludeAnswers has just checked for open cancellations, so the limit only has to cover a cancellation that began a moment ago. It
+// therefore ends long before Postgres checks the cancelling transaction for a deadlock.
+const (
+	LimitLockWaitsSQL = `SET LOCAL lock_timeout = '250ms'`
+	AllowLockWaitsSQL = `SET LOCAL lock_timeout = 0`
+)
+
+// IsLocked reports whether the outcome of a job could not be recorded because of LimitLockWaitsSQL.
+func IsLocked(err error) bool {
+	return errors.Is(err, verdict.ErrRecord) && database.IsLockTimeout(err) && !verdict.Is[verdict.CommitError](err)
 }
 
 // Explain converts a constraint violation in the inbox to verdict.ErrSettled or verdict.ErrForgotten.

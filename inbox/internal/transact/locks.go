@@ -24,7 +24,8 @@ import (
 // EXCEPTION WHEN OTHERS in a handler would catch its error, whereas it does not catch a cancellation.
 //
 // A message in its own transaction may wait for a lock, but occupies one of the queue's slots while it does. The number of
-// long waits is therefore limited. Once the limit is reached, further blocked calls are cancelled, and their messages are deferred.
+// long waits is therefore limited. Once the limit is reached, further blocked calls are cancelled, and their messages are deferred. So is
+// a call that is part of a deadlock, before Postgres can abort the application's transaction instead.
 //
 // A Go handler may have effects outside the transaction, which a second call would repeat. So it may wait for a lock as if it were alone,
 // until slowCall has passed or it is part of a deadlock. Only its statements are cancelled, never its context.
@@ -73,7 +74,7 @@ type lockWatch struct {
 	mayWait    bool  // the call holds a slot in Postgres.LongWaits
 	active     bool  // the last check found a running statement
 	cancelled  error // errBlocked or errSlow if a statement has been cancelled
-	deadlocked bool  // the statement was part of a deadlock when it was cancelled
+	deadlocked bool  // the statement was part of a deadlock in a shared transaction when it was cancelled
 }
 
 // watch fills in the remaining fields of w, and starts its periodic checks.
@@ -89,7 +90,8 @@ func (t *Transaction) watch(ctx context.Context, w *lockWatch) *lockWatch {
 // isCrowded reports whether the limit on long lock waits has been reached.
 func (w *lockWatch) isCrowded() bool { return len(w.postgres.LongWaits) == cap(w.postgres.LongWaits) }
 
-// interval returns the time until the next check. The checks of a message in its own transaction become less frequent over time.
+// interval returns the time until the next check. The checks of a message in its own transaction become less frequent over time,
+// unless it is waiting for a lock.
 func (w *lockWatch) interval() time.Duration {
 	shortest := lockCheckInterval / 3
 	if w.isCrowded() {
@@ -100,19 +102,19 @@ func (w *lockWatch) interval() time.Duration {
 		shortest = min(shortest, max(w.timeout/8, time.Millisecond))
 	}
 	interval := max(shortest, time.Since(w.began)/2)
-	if w.shared || w.onSlow != nil {
+	if w.shared || w.onSlow != nil || w.waiting {
 		return min(interval, lockCheckInterval)
 	}
 	return interval
 }
 
-// blockersSQL reports whether a backend is waiting for a lock. If $2 is true, it also checks for a deadlock, and if $3 is true, for a
+// blockersSQL reports whether a backend is waiting for a lock, and whether it is part of a deadlock. If $2 is true, it also checks for a
 // running statement. A backend whose state is hidden counts as running one.
 const blockersSQL = `
 WITH RECURSIVE blocker (pid) AS (
 	SELECT pg_catalog.unnest(pg_catalog.pg_blocking_pids($1)) UNION SELECT pg_catalog.unnest(pg_catalog.pg_blocking_pids(pid)) FROM blocker)
-SELECT EXISTS (TABLE blocker), $2 AND EXISTS (SELECT FROM blocker WHERE pid = $1),
-	$3 AND NOT EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity($1) WHERE state LIKE 'idle%')`
+SELECT EXISTS (TABLE blocker), EXISTS (SELECT FROM blocker WHERE pid = $1),
+	$2 AND NOT EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity($1) WHERE state LIKE 'idle%')`
 
 // check cancels the statement if it is waiting for a lock and is not allowed to wait. If the query or the cancellation fails, the
 // call keeps waiting, and the next check tries again.
@@ -131,7 +133,7 @@ func (w *lockWatch) check(ctx context.Context) {
 	var blocked, deadlocked bool
 	late := w.limit > 0 && time.Since(w.began) > w.limit
 	active := late // remains unchanged if the query fails
-	err := w.postgres.Pool.QueryRow(ctx, blockersSQL, w.backend, w.shared, late).Scan(&blocked, &deadlocked, &active)
+	err := w.postgres.Pool.QueryRow(ctx, blockersSQL, w.backend, late).Scan(&blocked, &deadlocked, &active)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.stopped {
@@ -151,7 +153,7 @@ func (w *lockWatch) check(ctx context.Context) {
 		why = errSlow
 	}
 	if w.active = active; why != nil {
-		w.cancelled, w.deadlocked = why, deadlocked
+		w.cancelled, w.deadlocked = why, deadlocked && w.shared
 		_ = w.conn.CancelRequest(ctx)
 	}
 	w.timer.Reset(w.interval())

@@ -103,8 +103,8 @@ func checkCancellable(f jobfilter.Filter) error {
 // as for Cancel. If found is not nil, it is called with the number of matches before they are cancelled.
 //
 // Finding and cancelling many jobs takes seconds, and none of them may start during that time. CancelAll therefore pauses the filter's
-// subject and key first, and resumes them at the end. If an open transaction has answered a job, CancelAll waits for that
-// transaction after the pause has ended, and cancels the job if the transaction rolls back.
+// subject and key first, and resumes them at the end. If an open transaction has answered, cancelled or moved a job, CancelAll waits
+// for that transaction after the pause has ended, and then cancels the job if it is still unfinished.
 func CancelAll(ctx context.Context, db *pgxpool.Pool, actor string, f jobfilter.Filter, consumers []string, found func(int64)) (n int64, err error) {
 	if err := checkCancellable(f); err != nil {
 		return 0, err

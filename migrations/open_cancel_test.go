@@ -1,0 +1,103 @@
+package migrations_test
+
+import (
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+// withoutWaiting runs sql, and fails the test if it has to wait for a lock.
+func withoutWaiting(t *testing.T, db *pgxpool.Pool, sql string) {
+	t.Helper()
+	must(t, db, `SET LOCAL lock_timeout = '2s'; `+sql)
+}
+
+func TestCancel_LocksNoWaitingJobUntilItCommits(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
+	id := arrive(t, db, "jobs.a", "key", "due_at", "now() + '1 hour'")
+	rollback(t, db, func(tx pgx.Tx) {
+		must(t, tx, `SELECT jetbox.cancel($1)`, id)
+		withoutWaiting(t, db, `SELECT FROM jetbox.waiting FOR UPDATE NOWAIT`)
+		if err := tx.Commit(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	})
+	if n := count(t, db, `SELECT FROM jetbox.waiting`); n > 0 {
+		t.Error("the cancelled job is still blocking its key")
+	}
+}
+
+func TestCancel_CommitsUnderRepeatableReadAlthoughItsJobHasGotATurn(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	id := arrive(t, db, "", "", "due_at", "now()")
+	err := pgx.BeginTxFunc(t.Context(), db, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
+		must(t, tx, `SELECT jetbox.cancel($1)`, id)
+		withoutWaiting(t, db, `SELECT jetbox.give_turns('infinity')`)
+		return nil
+	})
+	if state := ask[string](t, db, `SELECT jetbox.job($1) ->> 'state'`, id); err != nil || state != "cancelled" {
+		t.Errorf("the job is %s, and the commit returned %v", state, err)
+	}
+}
+
+// A prepared transaction, or one that has made its constraints immediate, holds the rows of the jobs that it has cancelled.
+func TestTurns_SkipALockedJobWithoutLettingItsKeyOvertakeIt(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
+	must(t, db, `SELECT jetbox.give_turns('infinity')`) // applies the new rule
+	running := arrive(t, db, "jobs.a", "passes", "due_at", "now()")
+	must(t, db, `SELECT jetbox.give_turns('infinity')`)
+	locked := []string{arrive(t, db, "jobs.a", "passes", "due_at", "now()"), arrive(t, db, "jobs.a", "waits", "due_at", "now()"), arrive(t, db, "", "", "unique_key", "'new'")}
+	arrive(t, db, "jobs.a", "waits", "due_at", "now()")
+	arrive(t, db, "jobs.a", "free", "due_at", "now()")
+	must(t, db, `INSERT INTO jetbox.relay_stream (name, takes) VALUES ('JOBS', '^jobs')`)
+	const withTurnSQL = `SELECT coalesce(string_agg(line, ' ' ORDER BY line), '') FROM jetbox.waiting WHERE turn_at IS NOT NULL`
+	rollback(t, db, func(tx pgx.Tx) {
+		must(t, tx, `SELECT jetbox.cancel(id) FROM unnest($1::uuid[]) id`, locked)
+		must(t, tx, `SET CONSTRAINTS ALL IMMEDIATE`)
+		withoutWaiting(t, db, `SELECT jetbox.pass_turn('`+running+`', '`+running+`', 'JOBS', '^jobs', '1 minute', true)`)
+		withoutWaiting(t, db, `SELECT jetbox.give_turns('infinity')`)
+		if got := ask[string](t, db, withTurnSQL); got != "free" {
+			t.Errorf("the lines with a turn are %q, want only the one without a locked job", got)
+		}
+	})
+	testenv.Eventually(t, "the turns of the unlocked jobs", func() bool {
+		must(t, db, `SELECT jetbox.give_turns('infinity')`)
+		return ask[string](t, db, withTurnSQL) == " free passes waits"
+	})
+}
+
+func TestFinishJob_FailsInsteadOfWaitingForACancellation(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	cancelled, other := arrive(t, db, "", "", "due_at", "now()"), arrive(t, db, "", "", "due_at", "now()")
+	const finishSQL = `SELECT jetbox.finish_job($1, 'jobs.a', '1')`
+	rollback(t, db, func(tx pgx.Tx) {
+		must(t, tx, `SELECT jetbox.cancel($1)`, cancelled)
+		if _, err := db.Exec(t.Context(), finishSQL, cancelled); !database.IsLockTimeout(err) {
+			t.Errorf("finish_job returned %v, want lock_not_available", err)
+		}
+		must(t, db, finishSQL, other)
+	})
+	must(t, db, finishSQL, cancelled)
+}
+
+func TestCancelMany_OmitsAScheduledJobThatAnOpenTransactionIsMoving(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	ids := ask[[]string](t, db, `SELECT array_agg(jetbox.schedule(now() + '1 hour', 'jobs.a', '1')::text) FROM generate_series(1, 2)`)
+	rollback(t, db, func(tx pgx.Tx) {
+		must(t, tx, `SELECT jetbox.reschedule($1, now() + '2 hours')`, ids[0])
+		if got := ask[string](t, db, `SELECT string_agg(id::text, ' ') FROM jetbox.cancel_many($1, '{jobs.a,jobs.a}', NULL)`, ids); got != ids[1] {
+			t.Errorf("the cancelled jobs are %s, want only %s", got, ids[1])
+		}
+	})
+}
