@@ -39,6 +39,7 @@ const (
 	failsFirstJob behavior = "fails-first-job"
 	declines      behavior = "declines"
 	enqueuesPages behavior = "enqueues-pages" // SQL only
+	holdsItsRow   behavior = "holds-its-row"  // SQL only; keeps its row in app.sent locked for a while
 	savesCursor   behavior = "saves-cursor"   // commands only; also fails twice
 	answers       behavior = "answers"        // not SQL; reports a failure, and commits an answer before or just after that
 	claims        behavior = "claims"         // not SQL; calls jetbox.claim
@@ -48,6 +49,7 @@ const (
 
 var sqlFunctions = map[behavior]string{
 	succeeds: "app.handle", batches: "app.handle", flaky: "app.flaky", fails: "app.fail", failsFirstJob: "app.fail_first", declines: "app.decline", enqueuesPages: "app.page",
+	holdsItsRow: "app.hold",
 }
 
 // Commands and requests run long enough that some are in flight when the broker is lost. By default they run for less than
@@ -149,6 +151,15 @@ CREATE FUNCTION app.fail_first(m jetbox.message) RETURNS json LANGUAGE sql AS $$
 $$;
 
 CREATE FUNCTION app.decline(m jetbox.message) RETURNS json LANGUAGE sql AS $$ SELECT jetbox.declined(app.handle(m)) $$;
+
+CREATE FUNCTION app.hold(m jetbox.message) RETURNS json LANGUAGE plpgsql AS $$
+DECLARE
+	result CONSTANT json := app.handle(m);
+BEGIN
+	PERFORM FROM app.sent WHERE id = m.message_id FOR NO KEY UPDATE;
+	PERFORM pg_sleep(CASE WHEN m.payload->>'name' ~ '/00[12]$' THEN 0.6 ELSE 0 END); -- a slow backlog would look like a stall
+	RETURN result;
+END $$;
 
 -- Each page enqueues the next one, whose name has one more plus sign.
 CREATE FUNCTION app.page(m jetbox.message) RETURNS json LANGUAGE plpgsql AS $$

@@ -103,6 +103,11 @@ var controls = map[string]func(*history, *job){
 	"rule 4: a job starts while its consumer is paused": func(h *history, _ *job) { h.addEvent(pauseConsumer, 21, rule{}) },
 	"rule 4: a job starts during its pause":             func(h *history, _ *job) { h.addEvent(pause, 21, rule{}) },
 
+	"rule 4: a job starts while its cancellation is open": func(h *history, _ *job) {
+		h.addEvent(cancelInTransaction, 21, rule{})
+		h.events[0].open = during(21, 30)
+	},
+
 	"rule 5: a concurrency limit is exceeded": func(h *history, _ *job) { h.addEvent(setRule, 1, rule{atOnce: 1}); h.addJob(25.5, 26) },
 	"rule 5: an ordered job is overtaken":     func(h *history, _ *job) { h.addEvent(setRule, 1, rule{ordered: true}); h.addJob(23, 24) },
 	"rule 5: a job passes a dead letter with its ordered key": func(h *history, j *job) {
@@ -145,6 +150,8 @@ var controls = map[string]func(*history, *job){
 		waitsUntilTheEnd(h, j)
 		h.lives[0].queues, h.looks[0].status.Problems = nil, []problem{{Check: "no_consumer", Subject: "jobs.other"}}
 	},
+
+	"rule 9: a transaction of the application is aborted": func(h *history, _ *job) { h.aborts = []string{"deadlock detected"} },
 }
 
 // saturate makes the job wait while other jobs use the whole capacity of the process.

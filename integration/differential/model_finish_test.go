@@ -12,7 +12,7 @@ import (
 
 // finish waits long enough for any stall to become visible, removes every obstacle, and waits for the jobs to end.
 func (p *performance) finish(ctx context.Context) error {
-	if err := errors.Join(p.awaitEnds(ctx, stallLimit+3*slack, nil), p.look(ctx)); err != nil {
+	if err := errors.Join(p.awaitTransaction(ctx), p.awaitEnds(ctx, stallLimit+3*slack, nil), p.look(ctx)); err != nil {
 		return err
 	}
 	p.endpoint.recover()

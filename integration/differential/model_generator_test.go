@@ -59,7 +59,7 @@ func generate(seed uint64) script {
 		}
 	}
 	g.addVariants(s)
-	return s
+	return g.addTransactions(s)
 }
 
 // addVariants makes some handlers use "answers: in_transaction", moves some jobs, and corrects the payloads of some dead letters.
@@ -74,6 +74,25 @@ func (g *generator) addVariants(s script) {
 			s[n] += " corrected=true"
 		}
 	}
+}
+
+// addTransactions lets the application cancel some of the jobs that it has just sent, in transactions that stay open. It also slows
+// down some SQL handlers, so that they hold their row while the application wants it.
+func (g *generator) addTransactions(s script) (with script) {
+	if g.chance(40) {
+		return s
+	}
+	for _, i := range s {
+		if i.verb() == declare && kind(i.text("via")) == viaSQL && !i.has("does") && g.chance(70) {
+			i += instruction(" does=" + holdsItsRow)
+		}
+		if with = append(with, i); i.verb() == sendJobs && g.chance(50) {
+			which := oneOf(g, nil, []any{"subject", i.text("subject")}, []any{"key", "x"}, []any{"job", i.text("name") + "/001"})
+			with = append(with, instruct(cancelInTransaction,
+				append(which, "locks", oneOf(g, "", "before", "after", "after"), "seconds", oneOf(g, 0, 1, 5, 13), "rollback", g.chance(40))...))
+		}
+	}
+	return with
 }
 
 // withJobs sends some jobs just before one of an activity's instructions, so that the activity affects them.

@@ -14,6 +14,7 @@ type history struct {
 	events []event
 	lives  []life
 	looks  []look
+	aborts []string // the errors of the application's transactions
 	// retriedAll is when the test first ran jetbox retry --all to finish the remaining jobs, or zero if it has not.
 	retriedAll time.Time
 }
@@ -80,6 +81,7 @@ type event struct {
 	verb   verb
 	filter filter
 	rule   rule
+	open   span // for cancelInTransaction, the time in which the cancellation had been made and was certainly still open
 	failed bool // the command reported an error, so it may or may not have taken effect
 }
 

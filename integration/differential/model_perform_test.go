@@ -25,6 +25,7 @@ type performance struct {
 	groups          map[string]messages // by label
 	queues          map[string]string   // the queue of each subject in the file that is being deployed
 	lastData        string              // the data directory of the process that ended last
+	open            *transaction        // the application's transaction, until it has been added to the history
 	history
 	byID map[string]*job
 }
@@ -66,6 +67,9 @@ func (p *performance) perform(ctx context.Context, i instruction) error {
 	}
 	if i.has("payload") {
 		e.filter.payload = jobPrefix + i.text("payload")
+	}
+	if e.verb == cancelInTransaction {
+		return p.cancelInTransaction(ctx, i, e.filter)
 	}
 	e.from = p.clock.now()
 	err := p.act(ctx, i, &e)

@@ -12,8 +12,8 @@ import (
 // stallLimit is the longest time that a runnable job is allowed to wait.
 const stallLimit = 10 * time.Second
 
-// runsWhenItMay checks rule 6. The rule excludes jobs behind a backlog in their own queue (isBehindBacklog), and jobs behind a lock, which
-// the model never takes.
+// runsWhenItMay checks rule 6. The rule excludes jobs behind a backlog in their own queue (isBehindBacklog), and jobs whose
+// cancellation is open.
 func runsWhenItMay(h *history, report reporter) {
 	for _, j := range h.jobs {
 		for t := j.due; j.unfinishedAt(t + stallLimit); t += time.Second {
@@ -31,7 +31,7 @@ func runsWhenItMay(h *history, report reporter) {
 
 // stalled reports whether the job could have run throughout w, and did not.
 func stalled(h *history, j *job, w span) bool {
-	return j.due <= w.from && j.unfinishedAt(w.to) && !j.ranDuring(w) && h.calm(w) && !h.happened(w, j, cancel, redrive, retry) &&
+	return j.due <= w.from && j.unfinishedAt(w.to) && !j.ranDuring(w) && h.calm(w) && !h.happened(w, j, cancel, cancelInTransaction, redrive, retry) &&
 		!paused(h, j, w) && !waitsForItself(h, j, w) && !waitsForOtherJobs(h, j, w) && !waitsForItsRule(h, j, w) && !isBehindBacklog(h, j, w) && hasWorker(h, j, w)
 }
 
@@ -79,8 +79,10 @@ func waitsForOtherJobs(h *history, j *job, w span) bool {
 			return true
 		}
 	}
-	// A worker runs the jobs of one key one after another.
-	if j.key != "" && slices.ContainsFunc(h.jobs, func(o *job) bool { return o.key == j.key && o.ranDuring(w) }) {
+	// A worker runs the jobs of one key one after another, and cannot record a call while its cancellation is open.
+	if j.key != "" && slices.ContainsFunc(h.jobs, func(o *job) bool {
+		return o.key == j.key && (o.ranDuring(w) || o.ranDuring(span{0, w.to}) && h.happened(w, o, cancelInTransaction))
+	}) {
 		return true
 	}
 	busyKeys := map[string]bool{}

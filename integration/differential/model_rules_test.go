@@ -30,7 +30,7 @@ type reporter func(what string, j *job, details ...any)
 // specification lists the rules. README.md states them in prose.
 var specification = []func(*history, reporter){
 	endsOnceAndFinally, failsOnlyThroughItsHandler, neverRunsTwice, staysCancelledOrPaused,
-	obeysOrderAndLimits, runsWhenItMay, viewsAgree, statusReportsStuckJobs,
+	obeysOrderAndLimits, runsWhenItMay, viewsAgree, statusReportsStuckJobs, sparesTheApplication,
 }
 
 // check returns one violation of each kind that the history has.
@@ -230,6 +230,9 @@ func staysCancelledOrPaused(h *history, report reporter) {
 					j.origin < e.from && r.from > e.to+slack && !h.happened(span{e.from, r.from}, nil, redrive) {
 					report("a cancelled job starts", j, "cancelled at", e.to)
 				}
+				if e.verb == cancelInTransaction && !e.failed && e.filter.selects(j) && r.from > e.open.from+slack && r.from < e.open.to {
+					report("a job starts while its cancellation is open", j, "cancelled at", e.open.from)
+				}
 			}
 			if before := j.runs[max(i-1, 0)]; i > 0 && before.outcome == snoozed && r.began.Sub(before.ended) < retryAfter[snoozed]-slack &&
 				(h.retriedAll.IsZero() || r.began.Before(h.retriedAll)) &&
@@ -301,6 +304,7 @@ func obeysOrderAndLimits(h *history, report reporter) {
 			deferred := slices.ContainsFunc(h.runsOf(j.subject), func(r run) bool {
 				return r.outcome == busy && r.widened(0, 2*retryAfter[busy]).overlaps(span{o.sent, mergesAt})
 			})
+			deferred = deferred || h.happened(span{o.sent, mergesAt + slack}, nil, cancelInTransaction) // so is a twin whose cancellation was open
 			if len(j.runs) > 0 && len(o.runs) > 0 && o.messages.delay == j.messages.delay && !o.failsUnseen() && !unread && !inStream && !deferred &&
 				min(o.runs[0].from, j.runs[0].from) > mergesAt+slack && !h.crashed(span{o.sent, j.runs[0].from}) && !h.happened(span{o.sent, forever}, nil, redrive) {
 				report("a job is not merged into its waiting twin", j, o.name)
@@ -354,5 +358,12 @@ func deadLettersBlockTheirKeys(h *history, report reporter) {
 				report("a job passes a dead letter with its ordered key", later, j.name)
 			}
 		}
+	}
+}
+
+// sparesTheApplication checks rule 9.
+func sparesTheApplication(h *history, report reporter) {
+	for _, err := range h.aborts {
+		report("a transaction of the application is aborted", nil, err)
 	}
 }

@@ -26,6 +26,8 @@ const (
 	setEndpoint verb = "endpoint"
 	answerJobs  verb = "answer"
 
+	cancelInTransaction verb = "cancel-in-transaction" // the script continues while the transaction is open
+
 	cancel         verb = "cancel"
 	retry          verb = "retry"
 	redrive        verb = "redrive"

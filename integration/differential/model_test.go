@@ -53,6 +53,10 @@ var modelScripts = map[string]string{
 	"undecodable payloads":     "handler subject=a via=http; start go=true; stop; send name=g1 subject=a count=6; wait seconds=8",
 	"a snoozed key": "handler subject=a via=http; endpoint subject=a key=x is=snoozed; send name=g1 subject=a count=6 keys=x,y; wait seconds=4; " +
 		"start go=true; stop; wait seconds=13; endpoint subject=a key=x",
+	"cancellations that stay open": "handler subject=a via=sql does=holds-its-row; handler subject=b via=http; rule subject=b ordered=true; wait seconds=3; " +
+		"send name=g1 subject=a count=3; cancel-in-transaction subject=a locks=after seconds=1 rollback=true; " +
+		"send name=g2 subject=b count=6 keys=x; cancel-in-transaction key=x locks=before seconds=13 rollback=true; " +
+		"send name=g3 subject=b count=3 keys=y; send name=g4 subject=a count=2; cancel-in-transaction subject=a locks=after seconds=1",
 	"unique jobs without a handler": "handler subject=a via=http; configure subject=a queue=none; start; stop; " +
 		"send name=g1 subject=a count=1 unique=true; wait seconds=3; send name=g2 subject=a count=1 unique=true; wait seconds=3; " +
 		"configure subject=a queue=default; start; stop",
