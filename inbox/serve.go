@@ -19,6 +19,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/successors"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/capacity"
 	"github.com/jetboxhq/jetbox/internal/uuidv7"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/internal/wire"
@@ -51,6 +52,7 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	open, halt := context.WithCancel(work)
 	batches := w.newProcessor(ctx, open, c, s, w.cfg.Concurrency, w.cfg.BatchSize)
 	calls := processor.NewCaller(w.newProcessor(ctx, open, c, s, w.cfg.Calls, 1), batches.Queue, w.cfg.Calls)
+	calls.Queue.Share(capacity.From(ctx))
 	ctx, stop := context.WithCancelCause(ctx)
 	var processors, keepers sync.WaitGroup
 	batches.Outside = calls.Queue

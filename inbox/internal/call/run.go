@@ -14,6 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/cause"
 	"github.com/jetboxhq/jetbox/internal/failure"
+	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 var (
@@ -66,7 +67,7 @@ func (c *Calls) RunOutside(ctx, open context.Context, d *delivery.Delivery) (unl
 // handler that ignores its context can be abandoned, since Go cannot stop it.
 func (c *Calls) run(work, open context.Context, conn *pgconn.PgConn, tx pgx.Tx, ds []*delivery.Delivery, after After) (call *Call, _ []*string, err error) {
 	limits := ds[0].Handler.Limits
-	ctx, cancel := context.WithTimeoutCause(delivery.Traced(work, ds), limits.Timeout, verdict.ErrTimeout)
+	ctx, cancel := wait.WithTimeoutCause(delivery.Traced(work, ds), limits.Timeout, verdict.ErrTimeout)
 	defer cancel()
 	// Pass copies, because an abandoned handler may still read the deliveries while the worker retries them.
 	copies, own := make([]delivery.Delivery, len(ds)), make([]*delivery.Delivery, len(ds))

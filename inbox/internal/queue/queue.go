@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/internal/capacity"
 )
 
 // joinWait is how long a message waits for a running batch to finish before a second batch starts. A transaction costs
@@ -21,6 +22,8 @@ type Queue struct {
 	limit    int // the maximum number of messages in a batch
 	batches  chan []*delivery.Delivery
 	windowed bool // each batch is one external call, which its handler's window has to admit
+
+	shared *capacity.Limit // a limit on external calls that also applies to other queues, or nil
 
 	overhead delivery.Speed // how long a transaction takes, excluding the time spent in its handlers
 
@@ -46,11 +49,7 @@ func (c *chain) isRunning() bool { return len(c.running) > 0 }
 // New returns a queue for n processors. A batch has at most limit messages.
 func New(n, limit int) *Queue {
 	q := &Queue{limit: limit, batches: make(chan []*delivery.Delivery, n), keys: map[string]*chain{}}
-	q.late = time.AfterFunc(time.Hour, func() {
-		q.mu.Lock()
-		defer q.mu.Unlock()
-		q.begin()
-	})
+	q.late = time.AfterFunc(time.Hour, q.Wake)
 	q.late.Stop()
 	return q
 }
@@ -58,6 +57,16 @@ func New(n, limit int) *Queue {
 // UseWindows makes a queue of external calls hold back a message while its handler's window is full. The processor that takes a message
 // must call its LeaveWindow. UseWindows must be called before the first Put.
 func (q *Queue) UseWindows() { q.windowed = true }
+
+// Share makes a queue that uses windows also hold back a message while l is full. It must be called before the first Put.
+func (q *Queue) Share(l *capacity.Limit) { q.shared = l }
+
+// Wake dispatches the batches that have become due.
+func (q *Queue) Wake() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.begin()
+}
 
 // keyOf returns the key that serializes d: deliveries with the same key run one after another. It returns "" if d can
 // run concurrently with any other delivery. If an external call holds a turn under a rule, the turn already guarantees the
@@ -245,7 +254,7 @@ func (q *Queue) admit() bool {
 		if d.Handler == full {
 			continue
 		}
-		if d.LeaveWindow = d.Handler.Window.Enter(); d.LeaveWindow != nil {
+		if d.LeaveWindow = q.enter(d.Handler); d.LeaveWindow != nil {
 			copy(q.line[1:], q.line[:i])
 			q.line[0] = c
 			return true
@@ -253,6 +262,23 @@ func (q *Queue) admit() bool {
 		full = d.Handler
 	}
 	return false
+}
+
+// enter admits a call of h to its window and to the shared limit. It returns nil if either of them is full.
+func (q *Queue) enter(h *delivery.Handler) (leave func()) {
+	leaveWindow := h.Window.Enter()
+	if leaveWindow == nil {
+		return nil
+	}
+	leaveShared := q.shared.Enter(h.Subject, q)
+	if leaveShared == nil {
+		leaveWindow()
+		return nil
+	}
+	return func() {
+		leaveWindow()
+		leaveShared()
+	}
 }
 
 // isWorthATransaction reports whether running h for n messages is expected to take longer than the overhead of a
