@@ -187,8 +187,8 @@ func TestCancel_TakesEffectOnlyIfItsTransactionCommits(t *testing.T) {
 				t.Errorf("%s: Cancel = %t, %v, and the job is %s; want %t and %s", what, cancelled, err, state, want, wantState)
 			}
 		}
-		for state, enqueue := range map[string]string{"waiting": `enqueue(`, "scheduled": `schedule(now() + '1 day', `} {
-			id := ask[uuid.UUID](t, db, `SELECT jetbox.`+enqueue+`'jobs.x', '1')`)
+		for state, enqueue := range map[string]string{"waiting": `enqueue('jobs.x', '1')`, "scheduled": `schedule('jobs.x', '1', now() + '1 day')`} {
+			id := ask[uuid.UUID](t, db, `SELECT jetbox.`+enqueue)
 			check("rolled back", id, errRollBack, true, state)
 			check("committed", id, nil, true, "cancelled")
 			check("repeated", id, nil, false, "cancelled")

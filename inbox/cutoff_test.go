@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
 
@@ -169,9 +168,9 @@ func TestWorker_WaitsAfterAnOutageForOtherWorkersToListTheirCalls(t *testing.T) 
 	testenv.Eventually(t, "both workers to notice the outage", func() bool { return busy.has("could not hand over") && idle.has("could not hand over") })
 	silence()
 	e.eventuallyCount(0, `SELECT count(*) FROM jetbox.at_work`)
-	ended := query[time.Time](e, `SELECT clock_timestamp()`)
+	ended := query[string](e, `SELECT clock_timestamp()::text`)
 	idleIsDown.Store(false)
-	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.worker_session WHERE started_at > $1 AND started_at < clock_timestamp() - interval '2 seconds'`, ended)
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.worker_session WHERE started_at BETWEEN '`+ended+`' AND clock_timestamp() - interval '2 seconds'`)
 	restore()
 	busyIsDown.Store(false)
 	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.at_work`)

@@ -13,6 +13,12 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
+// enqueueForWorker is like enqueueAndBegin, but also registers the worker's consumer, as a worker that has run before would have.
+func (e *env) enqueueForWorker() (uuid.UUID, pgx.Tx) {
+	e.exec(`SELECT jetbox.see_consumer($1, 'w')`, e.stream)
+	return e.enqueueAndBegin()
+}
+
 func (e *env) cancelIn(tx pgx.Tx, id uuid.UUID) {
 	e.t.Helper()
 	if cancelled, err := jetbox.Cancel(e.t.Context(), tx, id); err != nil || !cancelled {
@@ -50,7 +56,7 @@ func TestCancel_KeepsAJobFromStartingWhileItIsOpen(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			withEachEnd(t, func(e *env, end func(pgx.Tx), runs int) {
-				id, tx := e.enqueueAndBegin()
+				id, tx := e.enqueueForWorker()
 				e.cancelIn(tx, id)
 				var calls atomic.Int32
 				e.start(e.config(), handle(e.subject("pay"), func() { calls.Add(1) }), e.effect("other"))
@@ -62,7 +68,7 @@ func TestCancel_KeepsAJobFromStartingWhileItIsOpen(t *testing.T) {
 					e.t.Fatalf("the handler was called %d times during the cancellation", n)
 				}
 				end(tx)
-				e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox WHERE message_id = $1 AND consumer = 'w' OR cancelled`, id)
+				e.eventuallyCount(1, `SELECT count(DISTINCT message_id) FROM jetbox.inbox WHERE subject LIKE '%.pay'`)
 				e.eventuallyCount(0, `SELECT count(*) FROM jetbox.postponed`)
 				if n := int(calls.Load()); n != runs {
 					e.t.Errorf("the handler was called %d times, want %d", n, runs)

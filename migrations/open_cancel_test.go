@@ -93,7 +93,7 @@ func TestFinishJob_FailsInsteadOfWaitingForACancellation(t *testing.T) {
 func TestCancelMany_OmitsAScheduledJobThatAnOpenTransactionIsMoving(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
-	ids := ask[[]string](t, db, `SELECT array_agg(jetbox.schedule(now() + '1 hour', 'jobs.a', '1')::text) FROM generate_series(1, 2)`)
+	ids := ask[[]string](t, db, `SELECT array_agg(jetbox.schedule('jobs.a', '1', now() + '1 hour')::text) FROM generate_series(1, 2)`)
 	rollback(t, db, func(tx pgx.Tx) {
 		must(t, tx, `SELECT jetbox.reschedule($1, now() + '2 hours')`, ids[0])
 		if got := ask[string](t, db, `SELECT string_agg(id::text, ' ') FROM jetbox.cancel_many($1, '{jobs.a,jobs.a}', NULL)`, ids); got != ids[1] {
