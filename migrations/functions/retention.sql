@@ -7,6 +7,7 @@
 --   - when its partition is dropped while Postgres holds a copy of the job. Its records move to inbox_foreign in the same transaction,
 --     so the inbox still knows whether the job has finished, and for which consumers.
 --   - when its job leaves jetbox.scheduled or ends its batch, or an operator redrives it, and it has no partition.
+--   - when an application passes it to enqueue_many for a job of another day: see admit_ids.
 --   - when a subscription imports an event whose ID is too far in the future to have a partition.
 
 -- id_day returns the UTC day in a UUIDv7, or -infinity for any other ID.
@@ -189,8 +190,9 @@ DECLARE
 	high CONSTANT uuid := jetbox.first_id(week + 7);
 BEGIN
 	INSERT INTO jetbox.pinned_id (message_id)
-	SELECT h.message_id FROM (SELECT message_id FROM jetbox.held_job UNION ALL SELECT message_id FROM jetbox.outbox) h
+	SELECT h.message_id FROM (SELECT message_id FROM jetbox.held_job UNION ALL SELECT message_id FROM jetbox.outbox UNION ALL TABLE jetbox.late_id) h
 	WHERE h.message_id >= low AND h.message_id < high AND jetbox.id_day(h.message_id) > '-infinity' ON CONFLICT DO NOTHING;
+	DELETE FROM jetbox.late_id l WHERE l.message_id < high;
 	LOCK TABLE jetbox.inbox;
 	UPDATE jetbox.inbox i SET day = '-infinity' WHERE i.day >= week AND i.day < week + 7
 		AND i.message_id = ANY (ARRAY (SELECT p.message_id FROM jetbox.pinned_id p WHERE p.message_id >= low AND p.message_id < high))

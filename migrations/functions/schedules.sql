@@ -231,6 +231,7 @@ CREATE OR REPLACE FUNCTION jetbox.write_repeat(
 #variable_conflict use_column
 DECLARE
 	former record;
+	replaced text;
 BEGIN
 	-- Skip the update if nothing has changed. The relay updates the row for every run, so a needless update would delay a run, and could
 	-- cause a serialization failure under REPEATABLE READ.
@@ -239,6 +240,15 @@ BEGIN
 		AND (r.from_file = $9 OR r.by_hand IS NOT NULL)) THEN -- an older application may still declare a schedule that has moved to the file
 		RETURN;
 	END IF;
+	-- The table's own constraints would explain nothing, and their errors would quote the payload.
+	IF $1 !~ '^[A-Za-z0-9][A-Za-z0-9._-]{0,99}$' OR $1 ~* '^[0-9a-f-]{32,36}$' OR $1 IS NULL THEN
+		PERFORM jetbox.refuse('name_is_1_to_100_letters_digits_dot_dash_underscore_and_no_uuid');
+	ELSIF $8 NOT IN ('skip', 'queue') THEN
+		PERFORM jetbox.refuse('overlap_is_skip_or_queue');
+	ELSIF octet_length($7::text) <= 8192 AND jetbox.escapes_are_text($7) THEN -- check_message refuses other headers
+		PERFORM jetbox.refuse('headers_is_at_most_8192_bytes_with_scheduled_at') WHERE octet_length(jetbox.scheduled_at($7, now())::text) > 8192;
+	END IF;
+	replaced := (SELECT r.subject FROM jetbox.repeat r WHERE r.name = $1 AND r.subject <> $3 AND NOT r.from_file);
 	-- A schedule keeps its pause state and its last run if a deployment renames it or a rollback restores it. A renamed schedule
 	-- also keeps its next run, which may be overdue, unless another program still runs it under the old name.
 	SELECT f.* INTO former FROM (
@@ -264,6 +274,8 @@ BEGIN
 	IF NOT FOUND THEN
 		RAISE EXCEPTION 'schedule "%" is declared in jetbox.yaml: change it there, or choose another name', write_repeat.name
 			USING ERRCODE = 'unique_violation';
+	ELSIF replaced IS NOT NULL THEN
+		RAISE WARNING 'schedule "%" now enqueues % instead of %: all subjects share the names of schedules, so use two names to keep both', $1, $3, replaced;
 	END IF;
 END $$;
 

@@ -1,0 +1,20 @@
+-- IDs that an application chooses for its jobs, so that a job that is enqueued twice runs once.
+
+-- once_id returns the ID of the job that has the given subject and once key. The result must never change, because it is how a
+-- job is recognized across releases. It is a UUIDv8 that consists of the digit f and a hash. That digit keeps these IDs
+-- far from the UUIDv7s in the outbox's BRIN index.
+CREATE OR REPLACE FUNCTION jetbox.once_id(subject text, once_key text) RETURNS uuid LANGUAGE sql STABLE STRICT PARALLEL SAFE AS $$
+	SELECT ('f' || substr(hash, 2, 11) || '8' || substr(hash, 14, 3) || '8' || substr(hash, 18, 15))::uuid
+	FROM encode(sha256(convert_to(subject || ' ' || once_key, 'UTF8')), 'hex') AS hash
+$$;
+
+-- admit_ids lets jobs run even though their IDs have the timestamp of another day, as the UUIDv7 of last year's order does. It pins
+-- the IDs that have no partition in the inbox, and notes the others, which drop_week pins later. See retention.sql.
+CREATE OR REPLACE FUNCTION jetbox.admit_ids(ids uuid[]) RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+BEGIN
+	PERFORM jetbox.pin_ids(ids);
+	INSERT INTO jetbox.late_id SELECT id FROM unnest(ids) AS id WHERE jetbox.inbox_covers(jetbox.id_day(id));
+END $$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.admit_ids(uuid[]) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.once_id(text, text), jetbox.admit_ids(uuid[]) TO jetbox_producer, jetbox_worker, jetbox_api, jetbox_operator;
