@@ -164,7 +164,7 @@ class TypeTests(DatabaseTest):
         self.assertNotIn("confidential", "".join(format_exception(raised.exception)))
 
     def test_a_producer_without_pydantic_names_it(self) -> None:
-        with patch("jetbox._types.has_pydantic", return_value=False):
+        with patch("jetbox._converter.has_pydantic", return_value=False):
             self.assertRaisesRegex(TypeError, "install Pydantic", self.task.enqueue, self.tx, uuid4())
 
     def test_a_worker_without_pydantic_passes_no_unconverted_value(self) -> None:

@@ -13,7 +13,7 @@ from sqlalchemy import StaticPool, create_engine, event
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from jetbox import Jetbox, JetboxError, Job
-from jetbox._config import divide
+from jetbox._config import configure, divide
 from jetbox.psycopg import Psycopg
 from jetbox.sqlalchemy import AsyncSQLAlchemy, SQLAlchemy
 
@@ -78,6 +78,13 @@ class StartupTests(unittest.TestCase):
         self.assert_refused("the job order.paid.*timeout", job={"timeout": "soon"})
         self.assert_refused("concurrency", concurrency={"default": -1})
         self.assert_refused("option dashboard", dashboard="127.0.0.1:99999")
+
+    def test_the_workers_max_attempts_applies_to_jobs_without_their_own(self) -> None:
+        jobs: Jetbox[Any] = Jetbox(adapters.create("psycopg"))
+        jobs.transactional("plain")(handler)
+        jobs.transactional("own", max_attempts=7)(handler)
+        config = configure(jobs._handlers.jobs.values(), {"default": 1}, {}, {"worker": {"max_attempts": 2}})
+        self.assertEqual([entry["max_attempts"] for entry in config["worker"]["handlers"]], [2, 7])
 
     def test_concurrency_is_divided_among_the_queues_that_run(self) -> None:
         queues = {"default", "bulk", "mail", "search"}

@@ -7,7 +7,7 @@ from ._app import Jetbox
 from ._database import AsyncDatabase, Database
 from ._enqueue import EnqueueOptions, NewJob
 from ._job import Job, JobOptions, Rule
-from ._outcomes import Cancelled, Declined, JetboxError, Permanent, ProcessDied, RetryAfter, Snooze
+from ._outcomes import Cancelled, Declined, Interrupted, JetboxError, Permanent, ProcessDied, RetryAfter, Snooze
 from ._status import FailedAttempt, JobStatus
 from ._task import Task
 from ._testing import EnqueuedJob
@@ -20,6 +20,7 @@ __all__ = [
     "EnqueueOptions",
     "EnqueuedJob",
     "FailedAttempt",
+    "Interrupted",
     "Jetbox",
     "JetboxError",
     "Job",

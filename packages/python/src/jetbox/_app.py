@@ -2,7 +2,6 @@
 
 import asyncio
 import inspect
-import multiprocessing
 import os
 import re
 from collections.abc import Callable, Mapping, Sequence
@@ -22,6 +21,7 @@ from ._enqueue import EnqueueMiddleware
 from ._job import Definition, Job, JobOptions, Rule
 from ._outcomes import JetboxError
 from ._processes import ProcessOptions
+from ._spawning import Origin
 from ._task import P, Task
 from ._testing import EnqueuedJob
 from ._worker import Worker
@@ -73,7 +73,7 @@ class Jetbox(Client[Tx]):
         if queues:
             self._env["JETBOX_QUEUES"] = queues if isinstance(queues, str) else ",".join(queues)
         self._handlers = Handlers(db, around_run, on_error)
-        self._loader: _child.Loader | None = None
+        self._origin: Origin | None = None
         self._worker: Worker | None = None
 
     def job(
@@ -137,7 +137,7 @@ class Jetbox(Client[Tx]):
         """Like run, on the current event loop. Cancelling it also shuts the worker down gracefully."""
         if self._worker:
             raise JetboxError("the worker is already running: to run more jobs at once, set concurrency")
-        if multiprocessing.current_process().name == _child.NAME:
+        if _child.is_child():
             raise JetboxError(_child.IMPORTABLE)
         loop, worker = asyncio.get_running_loop(), Worker(self._handlers)
         self._worker = worker
@@ -159,7 +159,7 @@ class Jetbox(Client[Tx]):
         transactional = {job.queue for job in jobs if job.transactional and (job.queue in only or not only)}
         processes = None
         if self._processes:
-            processes = ProcessOptions(self._processes, self._max_jobs, self._loader or _child.loader_for(self))
+            processes = ProcessOptions(self._processes, self._max_jobs, self._origin or _child.loader_for(self))
         elif self._max_jobs:
             logger.warning("max_jobs_per_process has no effect, because jobs run in threads: also set processes")
         config = configure(jobs, calls, self._rules, self._config)

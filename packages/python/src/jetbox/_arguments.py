@@ -6,13 +6,15 @@ A header describes the form of the call. Next steps do not inherit it, because i
 
 import inspect
 import json
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from inspect import Parameter
 from typing import Any, TypedDict
 
+from ._converter import Converter, converter
 from ._outcomes import JetboxError
-from ._types import INSTALL, Converter, converter, has_pydantic
+from ._types import INSTALL, has_pydantic
 
 FORM_HEADER = "Content-Arguments"
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
@@ -38,8 +40,17 @@ def split_headers(headers: Mapping[str, str] | None) -> tuple[dict[str, str], Fo
     return own, form if isinstance(form, dict) else None
 
 
+def signature(function: Callable[..., object], *, follow_wrapped: bool = True) -> inspect.Signature:
+    """Like inspect.signature, but an annotation may have names that are imported only under TYPE_CHECKING."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function, follow_wrapped=follow_wrapped)
+
+
 def _signature(handler: Callable[..., object], leading: int, follow_wrapped: bool) -> inspect.Signature:
-    whole = inspect.signature(handler, follow_wrapped=follow_wrapped or not inspect.isroutine(handler))
+    whole = signature(handler, follow_wrapped=follow_wrapped or not inspect.isroutine(handler))
     own = [p for i, p in enumerate(whole.parameters.values()) if i >= leading or p.kind not in _POSITIONAL]
     return whole.replace(parameters=own)
 

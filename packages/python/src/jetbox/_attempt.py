@@ -27,7 +27,6 @@ _BEGIN = "SELECT pg_current_xact_id()::text || ' ' || current_setting('role')"
 _RESTORE = "SELECT pg_current_xact_id_if_assigned()::text FROM set_config('role', %s::text, true)"
 _ANSWER = """SELECT jetbox.answer_job(%s::text::uuid, %s::text, {result})::text
 WHERE pg_current_xact_id_if_assigned()::text = %s::text"""
-_GRACE = 1  # seconds for a cancelled handler to end its transaction by itself
 
 
 @dataclass(frozen=True)
@@ -38,6 +37,7 @@ class Handlers:
     middleware: Sequence[RunMiddleware]
     on_error: ErrorHook | None
     jobs: dict[str, Definition] = field(default_factory=dict)  # by subject
+    disconnect_after: float = 1  # seconds for a cancelled handler to end its transaction by itself
 
 
 class Attempt:
@@ -76,6 +76,7 @@ class Attempt:
         self.in_test = nested is not None
         self.result: Any = None
         self.encoded = "null"
+        self.inner_task: asyncio.Task[Any] | None = None  # while a synchronous job runs an event loop of its own
         self._task: asyncio.Task[Any] | None = None  # while it awaits the handler
         self._xid = ""
         self._answered = self._intact = False
@@ -237,10 +238,10 @@ class Attempt:
             self._task.cancel()
 
     def _abort(self, monitor: Monitor) -> None:
-        while not self._ended.wait(_GRACE):
+        while not self._ended.wait(self._handlers.disconnect_after):
             if monitor.terminate(self._xid):
                 break
-        if not self._ended.wait(_GRACE):
+        if not self._ended.wait(self._handlers.disconnect_after):
             monitor.run(self._discard_connection())
 
     async def _discard_connection(self) -> None:

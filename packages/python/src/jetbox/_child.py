@@ -1,22 +1,24 @@
 """The main function of a child process, which runs one job at a time. It speaks the protocol of docs/stdio.md."""
 
 import asyncio
-import ctypes
 import json
 import multiprocessing
 import os
-import signal
 import sys
 import threading
 from collections.abc import Callable
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
+from dataclasses import replace
 from functools import partial
 from importlib import import_module
 from multiprocessing.connection import Connection
+from typing import NoReturn
 
 from ._attempt import Handlers
 from ._coroutines import enter
 from ._database import adapter
+from ._guard import kill_group
+from ._interrupts import Interrupter
 from ._monitor import Monitor
 from ._outcomes import JetboxError
 from ._signals import handled
@@ -30,7 +32,13 @@ IMPORTABLE = (
     "with processes, each child imports the application: create the Jetbox and its jobs at the top level of a module, "
     'and call run under `if __name__ == "__main__":`'
 )
-_PR_SET_PDEATHSIG = 1
+PIPE_VARIABLE = "JETBOX_CHILD_PIPE"
+_inherited_pipe = os.environ.pop(PIPE_VARIABLE, None)  # the commands that a job runs are not children of the worker
+_DISCONNECT_AFTER = 4  # seconds, so that a cancelled job is interrupted before it loses its transaction
+
+
+def is_child() -> bool:
+    return _inherited_pipe is not None or multiprocessing.current_process().name == NAME
 
 
 def loader_for(app: object) -> Loader:
@@ -51,41 +59,57 @@ def _load(module: str, name: str, modules: list[str]) -> Handlers:
     return handlers
 
 
-def kill(pid: int) -> None:
-    """Kill a child process, together with the processes that its jobs have started."""
-    if sys.platform != "win32":
-        with suppress(ProcessLookupError, PermissionError):  # they have all exited
-            os.killpg(pid, signal.SIGKILL)
-
-
-def main(pipe: Connection, load: Loader, modules: list[str], subjects: list[str]) -> None:
+def main(pipe: Connection, load: Loader) -> None:
+    """Run a child that multiprocessing has started."""
     if sys.platform != "win32":
         os.setsid()  # Ctrl-C reaches only the worker, which lets the jobs finish
-        os.set_inheritable(pipe.fileno(), False)
-    if sys.platform == "linux":  # unlike the end of the pipe, this also stops a job that never releases the GIL
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     multiprocessing.set_start_method(None, force=True)  # jobs get the platform's default, as they do in threads
-    sending = threading.Lock()
+    _serve(pipe, load)
+
+
+def resume(load: Loader) -> NoReturn:
+    """Run a child that has been started through the application's entry point."""
+    if _inherited_pipe is None:
+        raise JetboxError(IMPORTABLE)
+    _serve(Connection(int(_inherited_pipe)), load)
+    sys.exit()
+
+
+def _serve(pipe: Connection, load: Loader) -> None:
+    if sys.platform != "win32":
+        os.set_inheritable(pipe.fileno(), False)
+    setup, sending, interrupter = json.loads(pipe.recv_bytes()), threading.Lock(), Interrupter()
 
     def send(line: str) -> None:
         with sending:
             pipe.send_bytes(line.encode())
 
     with handled(lambda: None):  # some supervisors send SIGTERM to every process
-        handlers = load(modules)
-        if missing := set(subjects) - handlers.jobs.keys():
+        handlers = _interruptible(load(setup["modules"]), interrupter)
+        if missing := set(setup["subjects"]) - handlers.jobs.keys():
             raise JetboxError(f"the job {min(missing).removeprefix('jobs.')} is missing: {IMPORTABLE}")
         loop, pool = asyncio.new_event_loop(), AsyncExitStack()
         monitor, threads = Monitor(handlers.db, loop), Threads(handlers, send, loop, grow=False)
+        interrupt = partial(interrupter.interrupt, partial(monitor.cancel_statements, setup["label"]))
         threading.Thread(target=loop.run_forever, name="jetbox-loop", daemon=True).start()
-        threading.Thread(target=_listen, args=[pipe, threads], name="jetbox-pipe", daemon=True).start()
+        threading.Thread(target=_listen, args=[pipe, threads, interrupt], name="jetbox-pipe", daemon=True).start()
+        adapter(handlers.db)._label_sessions(setup["label"])
         monitor.run(enter(pool, adapter(handlers.db)._opened()))
-        send('{"type":"ready"}')
-        threads.serve()
+        with handled(interrupter.raise_if_due):  # only now, because importing the application may replace a handler
+            send('{"type":"ready"}')
+            threads.serve()
         monitor.run(pool.aclose())
 
 
-def _listen(pipe: Connection, threads: Threads) -> None:
+def _interruptible(handlers: Handlers, interrupter: Interrupter) -> Handlers:
+    jobs = {
+        subject: job if job.is_async else replace(job, call=partial(interrupter.call, job.call))
+        for subject, job in handlers.jobs.items()
+    }
+    return replace(handlers, jobs=jobs, disconnect_after=_DISCONNECT_AFTER)
+
+
+def _listen(pipe: Connection, threads: Threads, interrupt: Callable[[], None]) -> None:
     try:
         while True:
             line = json.loads(pipe.recv_bytes())
@@ -93,8 +117,9 @@ def _listen(pipe: Connection, threads: Threads) -> None:
                 threads.start(line)
             elif line["type"] == "cancel":
                 threads.cancel(line["call"])
+                threading.Thread(target=interrupt, name="jetbox-interrupt", daemon=True).start()
             else:
                 threads.close()
     except (EOFError, OSError):  # the worker has died
-        kill(os.getpid())
+        kill_group(os.getpid())
         os._exit(1)

@@ -42,8 +42,11 @@ def configure(
     """Return the configuration for jobs, merged with extra, which has the format of jetbox.yaml."""
     handlers, schedules = [], []
     rules = [_shared_rule(pattern, rule, jobs) for pattern, rule in shared.items()]
+    worker = extra.get("worker", {})
+    # The daemon does not apply the worker's max_attempts to a handler that has give_up_after.
+    defaults = {"give_up_after": "1d", "max_attempts": worker.get("max_attempts")}
     for job in jobs:
-        handler = {"subject": job.subject, "give_up_after": "1d", "then": job.options.get("next")}
+        handler = {"subject": job.subject, "then": job.options.get("next"), **defaults}
         if job.transactional:
             handler["answers"] = "in_transaction"
         handlers.append(handler | _pick(job, _HANDLER_KEYS))
@@ -54,7 +57,6 @@ def configure(
                 {"name": job.name.lstrip("_-"), "subject": job.subject} | _pick(job, ("cron", "time_zone"))
             )
 
-    worker = extra.get("worker", {})
     return {
         **extra,
         "subjects": [*rules, *extra.get("subjects", ())],
@@ -68,9 +70,14 @@ def configure(
     }
 
 
-def _shared_rule(pattern: str, rule: Rule, jobs: Collection[Definition]) -> dict[str, Any]:
+def matches(pattern: str, name: str) -> bool:
+    """Report whether a job's name matches a pattern, in which * stands for one part and > for all remaining parts."""
     expression = r"\.".join({"*": "[^.]+", ">": ".+"}.get(part, re.escape(part)) for part in pattern.split("."))
-    members = [job for job in jobs if re.fullmatch(expression, job.name)]
+    return re.fullmatch(expression, name) is not None
+
+
+def _shared_rule(pattern: str, rule: Rule, jobs: Collection[Definition]) -> dict[str, Any]:
+    members = [job for job in jobs if matches(pattern, job.name)]
     if not members:
         raise JetboxError(f"{pattern} in rules matches no job: use * for one whole part of a name, or > for the rest")
     for job in members:

@@ -1,7 +1,7 @@
 """The interface between jetbox and a driver or ORM."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, closing, nullcontext
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
@@ -59,6 +59,9 @@ class Adapter:
         """Keep the pool open in a child process, where the application's main function does not run."""
         return nullcontext()
 
+    def _label_sessions(self, label: str) -> None:
+        """In a child process: call label_session for each connection before a job uses it."""
+
     def _underlying(self, tx: Any) -> Any:
         """Return the handle for jetbox's own statements in a job's transaction."""
         return tx
@@ -73,6 +76,19 @@ class Adapter:
     def _nested(self, tx: Any) -> Scope:
         """For tests: like transaction, but as a savepoint in tx."""
         return nullcontext(tx)
+
+
+def label_session(connection: Any, label: str) -> None:
+    """Append label to the application_name of a DB-API connection. Unlike a backend's PID, that works with a pooler."""
+    name = f"ltrim(left(current_setting('application_name'), {62 - len(label)}) || ' {label}')"
+    with closing(connection.cursor()) as cursor:
+        cursor.execute(f"SELECT set_config('application_name', {name}, false)")
+    connection.commit()
+
+
+def has_label(connection: Any, label: str) -> bool:
+    """Report whether a connection of psycopg 2 or 3 has label, without a round trip."""
+    return label in (connection.info.parameter_status("application_name") or "")
 
 
 def adapter(db: object) -> Adapter:

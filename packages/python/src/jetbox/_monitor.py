@@ -14,7 +14,11 @@ from ._database import SQL, adapter, is_asynchronous, transaction
 
 _IDENTITY = "SELECT system_identifier || '/' || current_database() FROM pg_control_system()"
 _XID = "SELECT pg_current_xact_id()::text"
-_TERMINATE = "SELECT pg_terminate_backend(pid)::text FROM pg_stat_activity WHERE backend_xid = %s::text::xid8::xid"
+_TERMINATE = "SELECT pg_terminate_backend(pid, 5000)::text FROM pg_stat_activity"  # waits for each session to end
+_CANCEL = "SELECT pg_cancel_backend(pid)::text FROM pg_stat_activity"
+# An idle session may belong to a pooler, which is about to give it to another client.
+_LABELLED = """ WHERE strpos(application_name, %s::text) > 0
+AND state <> 'idle' AND usename = session_user AND pid <> pg_backend_pid()"""
 _STARTUP_TIMEOUT = 10
 
 
@@ -100,9 +104,19 @@ class Monitor:
 
     def terminate(self, xid: str) -> bool:
         """End the session that is in the transaction xid, if there is one. Returns False if the request has failed."""
+        return self._stop(_TERMINATE + " WHERE backend_xid = %s::text::xid8::xid", xid)
+
+    def terminate_sessions(self, label: str) -> None:
+        """End the statements and transactions of the child process that has label."""
+        self._stop(_TERMINATE + _LABELLED, label)
+
+    def cancel_statements(self, label: str) -> None:
+        self._stop(_CANCEL + _LABELLED, label)
+
+    def _stop(self, statement: str, param: str) -> bool:
         try:
-            self._query(_TERMINATE, xid)
+            self._query(statement, param)
         except Exception as error:
-            logger.warning("could not end the transaction of a stopped job: %r", error)
+            logger.warning("could not end the SQL of a stopped job: %r", error)
             return False
         return True

@@ -34,6 +34,13 @@ class Cancelled(Exception):
     """The job has timed out or was cancelled, or the worker can no longer wait for it."""
 
 
+class Interrupted(Cancelled, KeyboardInterrupt):
+    """Raised in a cancelled job that is still running in a child process.
+
+    It is also a KeyboardInterrupt, on which psycopg cancels its statement and keeps the connection usable.
+    """
+
+
 class ProcessDied(Exception):
     """The child process that was running the job has crashed or was killed."""
 

@@ -42,6 +42,7 @@ class Worker:
             )
         try:
             if processes:
+                hello["capacity"] = processes.count
                 self._runner = Processes(self._handlers, self._send, self._monitor, processes, self.stop)
                 self._runner.wait_until_ready()
             if not self._stopping:

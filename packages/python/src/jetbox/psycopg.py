@@ -14,7 +14,7 @@ from psycopg.rows import tuple_row
 
 from ._connection import cannot_pass, connection_string
 from ._coroutines import Scope
-from ._database import ABORTED, ENDED, TAKEN_OVER, Adapter, Params
+from ._database import ABORTED, ENDED, TAKEN_OVER, Adapter, Params, has_label, label_session
 from ._outcomes import JetboxError
 
 if TYPE_CHECKING:
@@ -144,6 +144,21 @@ class Psycopg(_Pooled):
     def _query_unpooled(self, sql: str, params: Params) -> list[str]:
         with self._connect() as connection:
             return self.query(connection, sql, params)
+
+    def _label_sessions(self, label: str) -> None:
+        take = self.pool.getconn  # the pool may be open already, so its callback configure would miss connections
+
+        def getconn(*args: Any, **kwargs: Any) -> Any:
+            connection = take(*args, **kwargs)
+            try:
+                if not has_label(connection, label):
+                    label_session(connection, label)
+            except BaseException:
+                self.pool.putconn(connection)
+                raise
+            return connection
+
+        self.pool.getconn = getconn
 
 
 class AsyncPsycopg(_Pooled):

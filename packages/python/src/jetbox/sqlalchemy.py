@@ -18,7 +18,7 @@ from sqlalchemy.util import greenlet_spawn
 
 from ._connection import cannot_pass, connection_string, from_asyncpg
 from ._coroutines import Scope
-from ._database import ABORTED, ENDED, TAKEN_OVER, Adapter, Params, sqlstate
+from ._database import ABORTED, ENDED, TAKEN_OVER, Adapter, Params, label_session, sqlstate
 from ._outcomes import JetboxError, Permanent
 
 if TYPE_CHECKING:
@@ -194,6 +194,14 @@ class _Sessions(Adapter):
                 return list(connection.scalars(_statement(sql, params)))
         finally:
             engine.dispose()
+
+    def _label_sessions(self, label: str) -> None:
+        def checkout(connection: Any, record: Any, proxy: object) -> None:
+            if label not in record.info:  # which is cleared with each new connection
+                label_session(connection, label)
+                record.info[label] = True
+
+        event.listen(self._engine, "checkout", checkout)
 
     @contextmanager
     def _session(self, connection: Connection) -> Iterator[Any]:

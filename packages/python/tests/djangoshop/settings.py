@@ -15,7 +15,7 @@ DATABASES = {
     }
 }
 INSTALLED_APPS = ["jetbox.django", "djangoshop"]
-SECRET_KEY, TIME_ZONE = "test", "UTC"
+SECRET_KEY, TIME_ZONE, ROOT_URLCONF = "test", "UTC", "djangoshop.urls"
 ADMINS = ["admin@example.com" if django.VERSION >= (6,) else ("Admin", "admin@example.com")]
 EMAIL_BACKEND, EMAIL_FILE_PATH = "django.core.mail.backends.filebased.EmailBackend", f"{os.environ['TMPDIR']}/mail"
 TASKS = {
@@ -25,6 +25,8 @@ TASKS = {
         "OPTIONS": {
             **adapters.OPTIONS,
             "rules": {"djangoshop.tasks.ledger.*": {"ordered": True, "skip_dead": True}},
+            "task_defaults": {"max_retry_delay": "1m"},
+            "task_options": {"djangoshop.*.modes.from_a_library": {"max_attempts": 2}},
             "around_enqueue": ["behavior.send_tenant"],
             "around_run": ["behavior.read_tenant"],
             "on_error": "behavior.on_error",

@@ -1,5 +1,6 @@
 """Tests of the parts of django.tasks that other applications lack. They run in a database that Django has created."""
 
+import os
 import sys
 from datetime import timedelta
 from typing import Any
@@ -9,11 +10,13 @@ from uuid import uuid4
 from behavior import OutOfStock
 from django.conf import settings
 from django.core.checks import run_checks
+from django.core.management import call_command
 from django.db import connection, transaction
-from django.test import SimpleTestCase, TestCase, modify_settings, override_settings
+from django.test import SimpleTestCase, TestCase, TransactionTestCase, modify_settings, override_settings
 from django.utils import timezone
 
 from jetbox.django import enqueue_many, enqueued, prepare, run_enqueued
+from jetbox.django._options import options_of
 
 from .framework import InvalidTask, TaskResultDoesNotExist, TaskResultStatus
 from .tasks import act, decorated, echo, index, pay
@@ -88,12 +91,42 @@ class SharedDataTests(TestCase):
         self.assertEqual(len(run_enqueued()), 1)
 
 
+class MigrationTests(TransactionTestCase):
+    def test_migrate_installs_the_schema_even_if_no_migration_is_pending(self) -> None:
+        connection.cursor().execute("DROP SCHEMA jetbox CASCADE")
+        call_command("migrate", verbosity=0)
+        self.assertEqual(rows("SELECT count(*) FROM jetbox.outbox"), [(0,)])
+
+    def test_migrate_only_warns_if_it_cannot_upgrade_an_installed_schema(self) -> None:
+        with patch.dict(os.environ, JETBOX_BINARY="missing"), self.assertLogs("jetbox", "WARNING"):
+            call_command("migrate", verbosity=0)
+
+
 def problems() -> list[str]:
     return [message.id for message in run_checks()]
 
 
 def with_backend(**changes: Any) -> Any:
     return override_settings(TASKS={"default": settings.TASKS["default"] | changes})
+
+
+class SettingsTests(TestCase):
+    def test_a_pattern_overrides_the_defaults_and_the_decorator_overrides_both(self) -> None:
+        given = {
+            "task_defaults": {"timeout": "1m", "give_up_after": "1h", "max_attempts": 9},
+            "task_options": {
+                "djangoshop.>": {"timeout": "2m", "retry_delay": "1m", "on_dead": "djangoshop.tasks.echo"},
+                "*.tasks.act": {"timeout": "3m"},
+                "djangoshop.*": {"timeout": "4m"},
+            },
+        }
+        names = ("give_up_after", "retry_delay", "timeout", "max_attempts", "on_dead")
+        self.assertEqual([options_of(act, given)[name] for name in names], ["1h", "1m", "3m", 2, echo])
+
+    @with_backend(OPTIONS={"task_options": {"djangoshop.tasks.echo": {"key": "first"}}})
+    def test_the_settings_also_apply_when_a_task_is_enqueued(self) -> None:
+        echo.enqueue(7)
+        self.assertEqual([job.key for job in enqueued()], ["7"])
 
 
 class CheckTests(SimpleTestCase):
@@ -113,6 +146,27 @@ class CheckTests(SimpleTestCase):
     @with_backend(OPTIONS={"concurrency": {"blk": 2}})
     def test_a_misspelled_queue_is_reported(self) -> None:
         self.assertEqual(problems(), ["jetbox.W003"])
+
+    def test_an_invalid_option_is_named(self) -> None:
+        invalid = {"timeout": 360, "max_attempts": 0, "cron": "daily", "tmeout": "1m", "key": "missing", "next": 1}
+        for name, value in invalid.items():
+            with self.subTest(name), with_backend(OPTIONS={"task_options": {"*.*.echo": {name: value}}}):
+                [problem] = run_checks()
+                self.assertEqual(problem.id, "jetbox.E003")
+                self.assertRegex(problem.msg, f"djangoshop.tasks.echo .*{name}")
+
+    def test_every_form_of_a_duration_is_accepted(self) -> None:
+        for timeout in ("500ms", "1h30m", "1.5h", "2 hours", "1 day 30 min", None):
+            with self.subTest(timeout), with_backend(OPTIONS={"task_defaults": {"timeout": timeout}}):
+                self.assertEqual(problems(), [])
+
+    @with_backend(OPTIONS={"proceses": 2})
+    def test_an_unknown_option_of_the_backend_is_reported(self) -> None:
+        self.assertEqual(problems(), ["jetbox.E003"])
+
+    @with_backend(OPTIONS={"task_options": {"djangoshop.*": {"timeout": "1h"}}})
+    def test_a_pattern_without_tasks_is_reported(self) -> None:
+        self.assertEqual(problems(), ["jetbox.W006"])
 
     @override_settings(TIME_ZONE="Europe/Berlin")
     def test_a_cron_without_a_time_zone_is_reported(self) -> None:

@@ -1,5 +1,6 @@
 """Connects django.tasks to jetbox."""
 
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -7,7 +8,8 @@ from importlib import import_module
 from typing import Any
 
 import django
-from django.core.checks import CheckMessage
+from django.conf import settings as django_settings
+from django.core.checks import CheckMessage, run_checks
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
@@ -22,8 +24,17 @@ from .._outcomes import JetboxError
 from ._checks import check_backend
 from ._console import show_logs
 from ._database import DjangoDatabase
-from ._framework import BaseTaskBackend, InvalidTask, Task, TaskResult, normalize_json, signals, task_backends
-from ._options import options_of
+from ._framework import (
+    UNSUPPORTED,
+    BaseTaskBackend,
+    InvalidTask,
+    Task,
+    TaskResult,
+    normalize_json,
+    signals,
+    task_backends,
+)
+from ._options import SETTINGS, options_of
 from ._results import new_result, read_result
 from ._running import define
 from ._tasks import discover, parameters, subject
@@ -43,7 +54,7 @@ class PreparedTask:
 
 
 class Backend(BaseTaskBackend):
-    """Enqueues tasks in the current transaction. Its OPTIONS are database, and the arguments of Jetbox."""
+    """Enqueues tasks in the current transaction. The reference lists its OPTIONS."""
 
     supports_defer = True
     supports_async_task = True
@@ -63,7 +74,7 @@ class Backend(BaseTaskBackend):
             raise InvalidTask(f"{task.module_path} always runs in the queue {queue}: set queue_name only in @task")
 
     def check(self, **kwargs: Any) -> Iterator[CheckMessage]:
-        return check_backend(self.alias, self.options, self._tasks)
+        return check_backend(self.alias, self.options, self._tasks, self.empty_application)
 
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
         return self._enqueue(self._prepare(task, args, kwargs, {}))
@@ -82,14 +93,14 @@ class Backend(BaseTaskBackend):
         """
         discover()
         app = self.empty_application(**overrides)
-        app._loader = partial(_load, self.alias)
+        app._origin = partial(_load, self.alias, getattr(django_settings, "ROOT_URLCONF", None) in sys.modules)
         for task in list(self._tasks.values()):
-            app._add(define(task, type(self)))
+            app._add(define(task, options_of(task, self.options), type(self)))
         return app
 
     def empty_application(self, **overrides: Any) -> Jetbox[None]:
         """Return a Jetbox with the backend's settings, but without tasks."""
-        settings = {key: value for key, value in self.options.items() if key != "database"}
+        settings = {key: value for key, value in self.options.items() if key not in ("database", *SETTINGS)}
         settings["on_error"] = _imported(settings.get("on_error"))
         settings |= {name: self._middleware(name) for name in ("around_enqueue", "around_run")}
         return Jetbox(self.database, **settings | overrides)
@@ -101,9 +112,11 @@ class Backend(BaseTaskBackend):
         return Client(self.database, self._middleware("around_enqueue"))
 
     def _prepare(self, task: Task, args: Any, kwargs: Any, overrides: Mapping[str, Any]) -> PreparedTask:
+        if UNSUPPORTED:
+            raise JetboxError(UNSUPPORTED)
         self.validate_task(task)
         payload, form = parameters(task).store(normalize_json(args), normalize_json(kwargs))
-        given, settings = options_of(task), {"run_at": task.run_after}
+        given, settings = options_of(task, self.options), {"run_at": task.run_after}
         if given.get("key"):
             settings["key"] = str(parameters(task).value(payload, given["key"]))
         if given.get("unique") and (unique := parameters(task).value(payload, given["unique"])) is not None:
@@ -126,8 +139,11 @@ def _imported(value: Any) -> Any:
     return import_string(value) if isinstance(value, str) else value
 
 
-def _load(alias: str, modules: list[str]) -> Handlers:
+def _load(alias: str, with_checks: bool, modules: list[str]) -> Handlers:
+    """Set up a child of a worker that was started from code, and so has no command line that could be repeated."""
     django.setup()
+    if with_checks:  # they import the URLconf, and with it the views and their signal receivers
+        run_checks()
     for module in modules:
         import_module(module)
     show_logs()
@@ -135,6 +151,8 @@ def _load(alias: str, modules: list[str]) -> Handlers:
 
 
 def backend_for(alias: str) -> Backend:
+    if UNSUPPORTED:
+        raise JetboxError(UNSUPPORTED)
     backend = task_backends[alias]
     if not isinstance(backend, Backend):
         raise JetboxError(f"TASKS[{alias!r}] does not use jetbox: set its BACKEND to 'jetbox.django.Backend'")

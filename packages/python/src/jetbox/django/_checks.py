@@ -1,6 +1,7 @@
 """The system checks of a backend."""
 
-from collections.abc import Iterator, Mapping
+import re
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from django.apps import apps
@@ -8,13 +9,36 @@ from django.conf import settings
 from django.core import checks
 from django.db import router
 
-from ._framework import InvalidTask, Task
-from ._options import options_of
+from .._config import matches
+from .._outcomes import JetboxError
+from ._framework import UNSUPPORTED, InvalidTask, Task
+from ._options import STEPS, options_of
 from ._tasks import discover
 
+# The daemon is the authority on values. These patterns find the usual mistakes before a worker is deployed.
+_UNIT = "(ns|[uµμ]s|ms|s|sec|second|m|min|minute|h|hr|hour|d|day|w|week)s?"
+_FORMATS = {
+    ("timeout", "give_up_after", "retry_delay", "max_retry_delay"): (
+        rf"(?=.*[1-9])\+?([\d.]+ *{_UNIT} *)+",
+        "a positive duration with a unit, such as '90s' or '1h30m'",
+    ),
+    ("max_attempts", "at_once", "at_once_per_key"): (r"[1-9][\d_]*", "a positive integer"),
+    ("per_second", "per_second_per_key"): (r"(?=.*[1-9])[\d_.]+", "a positive number"),
+    ("cron",): (r"@.+|\S+(\s+\S+){4,}", "a cron expression, such as '0 3 * * *'"),
+}
 
-def check_backend(alias: str, options: Mapping[str, Any], tasks: Mapping[str, Task]) -> Iterator[checks.CheckMessage]:
+
+def check_backend(
+    alias: str, options: Mapping[str, Any], tasks: Mapping[str, Task], create_application: Callable[[], object]
+) -> Iterator[checks.CheckMessage]:
     where = f"TASKS[{alias!r}]"
+    if UNSUPPORTED:
+        yield checks.Error(f"{UNSUPPORTED}.", id="jetbox.E002")
+        return
+    try:
+        create_application()
+    except (TypeError, ImportError, JetboxError) as error:
+        yield checks.Error(f"{where}['OPTIONS'] is invalid: {error}", hint="Correct the option.", id="jetbox.E003")
     if not apps.is_installed("jetbox.django"):
         message = f"{where} uses jetbox, but its migrations and its worker command are missing."
         yield checks.Warning(message, hint="Add 'jetbox.django' to INSTALLED_APPS.", id="jetbox.W001")
@@ -28,13 +52,46 @@ def check_backend(alias: str, options: Mapping[str, Any], tasks: Mapping[str, Ta
         yield checks.Warning(f"The tasks cannot be imported: {error!r}", hint=hint, id="jetbox.W002")
     else:
         yield from _check_queues(where, options, {task.queue_name for task in tasks.values()})
-    for task in tasks.values():
-        given = options_of(task)
-        if "cron" in given and "time_zone" not in given and settings.TIME_ZONE not in ("UTC", "Etc/UTC"):
-            message = f"The cron of {task.module_path} is in UTC, but TIME_ZONE is {settings.TIME_ZONE}."
-            hint = f"Add time_zone={settings.TIME_ZONE!r} or time_zone='UTC' to its @options."
-            yield checks.Warning(message, hint=hint, id="jetbox.W004")
+        yield from _check_patterns(where, options, [task.module_path for task in tasks.values()])
+    for task in list(tasks.values()):
+        yield from _check_options(task, options)
     yield from _check_database(where, options.get("database", "default"))
+
+
+def _check_options(task: Task, options: Mapping[str, Any]) -> Iterator[checks.CheckMessage]:
+    hint = "Correct it in the task's @options, or in the backend's task_defaults or task_options."
+    try:
+        given = options_of(task, options)
+    except (TypeError, ValueError, AttributeError, ImportError, JetboxError) as error:
+        yield checks.Error(f"The options of {task.module_path} are invalid: {error}", hint=hint, id="jetbox.E003")
+        return
+    for name, wanted in _invalid_values(given):
+        message = f"{task.module_path} has {name}={given[name]!r}, but that option must be {wanted}."
+        yield checks.Error(message, hint=hint, id="jetbox.E003")
+    if "cron" in given and "time_zone" not in given and settings.TIME_ZONE not in ("UTC", "Etc/UTC"):
+        message = f"The cron of {task.module_path} is in UTC, but TIME_ZONE is {settings.TIME_ZONE}."
+        hint = f"Add time_zone={settings.TIME_ZONE!r} or time_zone='UTC' to its @options."
+        yield checks.Warning(message, hint=hint, id="jetbox.W004")
+
+
+def _invalid_values(given: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield the name of each invalid option, and a description of its valid values."""
+    for names, (pattern, wanted) in _FORMATS.items():
+        for name in names:
+            value = given.get(name)
+            if value is not None and not re.fullmatch(pattern, str(value).strip()):
+                yield name, wanted
+    for name in STEPS:
+        if not isinstance(given.get(name), Task | str | None):
+            yield name, "a task"
+
+
+def _check_patterns(where: str, options: Mapping[str, Any], names: list[str]) -> Iterator[checks.CheckMessage]:
+    for pattern in options.get("task_options", ()):
+        if not any(matches(str(pattern), name) for name in names):
+            message = f"The pattern {pattern} in task_options of {where} matches no task."
+            hint = "Use * for one whole part of a task's path, or > for all remaining parts, as in 'wagtail.>'."
+            yield checks.Warning(message, hint=hint, id="jetbox.W006")
 
 
 def _check_queues(where: str, options: Mapping[str, Any], used: set[str]) -> Iterator[checks.CheckMessage]:

@@ -2,11 +2,13 @@
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager
+from typing import Any
 
 from django.db import close_old_connections, connections, transaction
+from django.db.backends.signals import connection_created
 
 from .._connection import connection_string
-from .._database import Adapter, Params
+from .._database import Adapter, Params, has_label, label_session
 from .._outcomes import JetboxError
 
 
@@ -49,6 +51,16 @@ class DjangoDatabase(Adapter):
         with closing(wrapper.Database.connect(**wrapper.get_connection_params())) as raw, raw.cursor() as cursor:
             cursor.execute(sql, params)
             return [row[0] for row in cursor.fetchall()]
+
+    def _label_sessions(self, label: str) -> None:
+        def connected(connection: Any, **kwargs: Any) -> None:
+            raw = connection.connection
+            if connection.vendor == "postgresql" and raw and not has_label(raw, label):
+                label_session(raw, label)
+
+        connection_created.connect(connected, weak=False)
+        for connection in connections.all(initialized_only=True):
+            connected(connection)
 
     def _discarder(self, tx: None) -> Callable[[], Awaitable[None]]:
         wrapper = connections[self.alias]

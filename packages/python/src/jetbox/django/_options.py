@@ -1,14 +1,21 @@
 """The options of a task that django.tasks does not support."""
 
-import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, Unpack
 
+from django.utils.module_loading import import_string
+
+from .._arguments import signature
+from .._config import matches
 from .._job import Options
 from .._outcomes import JetboxError
 from ._framework import Task
 
 Function = TypeVar("Function", bound=Callable[..., Any])
+
+SETTINGS = ("task_defaults", "task_options")
+"""The keys of a backend's OPTIONS that give options to its tasks."""
+STEPS = ("next", "on_declined", "on_dead")
 
 
 class TaskOptions(Options, total=False):
@@ -34,20 +41,32 @@ def options(**given: Unpack[TaskOptions]) -> Callable[[Function], Function]:
     def decorate(function: Function) -> Function:
         if isinstance(function, Task):
             raise JetboxError("@options is above @task: swap the two decorators")
-        name = function.__name__
-        if unknown := given.keys() - TaskOptions.__optional_keys__:
-            raise JetboxError(f"the task {name} has the unknown option {min(unknown)}: see jetbox.django.TaskOptions")
-        for parameter in (given.get("key"), given.get("unique")):
-            if parameter and parameter not in inspect.signature(function).parameters:
-                raise JetboxError(f"the task {name} has no parameter {parameter}: key and unique must name parameters")
-        for option, needed in (("wait", "unique"), ("longest_wait", "wait")):
-            if option in given and needed not in given:
-                raise JetboxError(f"the task {name} has the option {option}, which needs {needed}: add that option")
+        _check_names(function.__name__, function, given)
         function.__dict__["jetbox_options"] = given
         return function
 
     return decorate
 
 
-def options_of(task: Task) -> dict[str, Any]:
-    return dict(getattr(task.func, "jetbox_options", {}))
+def options_of(task: Task, settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options of a task, given its backend's OPTIONS. Each source overrides the ones before it."""
+    given = dict(settings.get("task_defaults", {}))
+    for pattern, more in settings.get("task_options", {}).items():
+        if matches(pattern, task.module_path):
+            given |= more
+    own = getattr(task.func, "jetbox_options", {})
+    if given:  # the decorator has already checked its own options
+        given |= {step: import_string(given[step]) for step in STEPS if isinstance(given.get(step), str)}
+        _check_names(task.module_path, task.func, given | own)
+    return {**given, **own}
+
+
+def _check_names(name: str, function: Callable[..., Any], given: Mapping[str, Any]) -> None:
+    if unknown := given.keys() - TaskOptions.__optional_keys__:
+        raise JetboxError(f"the task {name} has the unknown option {min(unknown)}: see jetbox.django.TaskOptions")
+    for parameter in (given.get("key"), given.get("unique")):
+        if parameter and parameter not in signature(function).parameters:
+            raise JetboxError(f"the task {name} has no parameter {parameter}: key and unique must name parameters")
+    for option, needed in (("wait", "unique"), ("longest_wait", "wait")):
+        if option in given and needed not in given:
+            raise JetboxError(f"the task {name} has the option {option}, which needs {needed}: add that option")

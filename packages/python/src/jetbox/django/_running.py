@@ -1,7 +1,9 @@
 """Runs a task as a job, and sends Django's signals."""
 
+import asyncio
 import inspect
 import logging
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar
@@ -10,6 +12,7 @@ from traceback import format_exception
 from typing import Any
 
 from asgiref.sync import async_to_sync
+from django.core.cache import caches
 from django.utils import timezone
 
 from .._attempt import Attempt, is_failure
@@ -17,11 +20,11 @@ from .._job import Definition, Job
 from .._outcomes import Declined, JetboxError, Permanent
 from ._database import fresh_connections
 from ._framework import PACKAGE, SUCCESSFUL, Status, Task, TaskContext, TaskError, TaskResult, signals
-from ._options import options_of
 from ._results import new_result, update
 from ._tasks import parameters, subject
 
 _current: ContextVar[tuple[Job, TaskResult]] = ContextVar("jetbox_job")  # each job has a context of its own
+_thread = threading.local()
 
 
 def current_job() -> Job:
@@ -32,8 +35,8 @@ def current_job() -> Job:
         raise JetboxError("no task is running: call current_job in a task that a worker or run_enqueued runs") from None
 
 
-def define(task: Task, sender: type) -> Definition:
-    given = options_of(task) | {"queue": task.queue_name}
+def define(task: Task, options: dict[str, Any], sender: type) -> Definition:
+    given = options | {"queue": task.queue_name}
     plain = {key: subject(value) if isinstance(value, Task) else value for key, value in given.items()}
     call, observe = partial(_call, task, sender), partial(_observe, task, sender)
     return Definition(
@@ -44,15 +47,32 @@ def define(task: Task, sender: type) -> Definition:
 def _call(task: Task, sender: type, attempt: Attempt, tx: None) -> Any:
     result, (args, kwargs) = _current.get()[1], attempt.arguments
     signals.task_started.send(sender, task_result=result)
-    value = task.call(*([TaskContext(task_result=result)] if task.takes_context else []), *args, **kwargs)
+    value = task.func(*([TaskContext(task_result=result)] if task.takes_context else []), *args, **kwargs)
     # async_to_sync runs the task's queries in this thread, which has the transaction.
-    return async_to_sync(_awaited)(value) if inspect.isawaitable(value) else value
+    return async_to_sync(_awaited)(attempt, value) if inspect.isawaitable(value) else value
 
 
-async def _awaited(value: Any) -> Any:
-    while inspect.isawaitable(value):
-        value = await value
-    return value
+async def _awaited(attempt: Attempt, value: Any) -> Any:
+    attempt.inner_task = asyncio.current_task()
+    try:
+        while inspect.isawaitable(value):
+            value = await value
+        return value
+    finally:
+        attempt.inner_task = None
+
+
+@contextmanager
+def _like_a_request() -> Iterator[None]:
+    """Renew the database connections, and keep the thread's cache clients, which Django stores in the context."""
+    kept = vars(_thread).setdefault("caches", {})
+    for alias, client in kept.items():
+        caches[alias] = client
+    try:
+        with fresh_connections():
+            yield
+    finally:
+        kept |= {alias: caches[alias] for alias in caches if hasattr(caches._connections, alias)}
 
 
 @contextmanager
@@ -62,7 +82,7 @@ def _observe(task: Task, sender: type, attempt: Attempt) -> Iterator[None]:
     result = new_result(task, job.id, *attempt.arguments, status=Status.RUNNING, enqueued_at=job.enqueued_at)
     update(result, started_at=now, last_attempted_at=now, worker_ids=[task.backend] * job.attempt)
     _current.set((job, result))
-    with nullcontext() if attempt.in_test else fresh_connections():
+    with nullcontext() if attempt.in_test else _like_a_request():
         try:
             yield
         except BaseException as error:

@@ -6,11 +6,13 @@ import sys
 import threading
 from typing import Any
 
+from django.core.checks import run_checks
 from django.core.management.base import BaseCommand, CommandError
 from django.utils import autoreload
 
-from jetbox import Jetbox, JetboxError
+from jetbox import Jetbox, JetboxError, _child
 from jetbox._daemon import binary
+from jetbox._spawning import EntryPoint
 from jetbox.django._backend import backend_for
 from jetbox.django._console import show_logs
 
@@ -19,6 +21,7 @@ _OVERRIDES = ("queues", "concurrency", "processes", "max_jobs_per_process")
 
 class Command(BaseCommand):
     help = "Runs the worker. With arguments, such as `status`, runs that jetbox command on the project's database."
+    _entry_point: EntryPoint | None = None
 
     def add_arguments(self, parser: argparse.ArgumentParser) -> None:
         add = parser.add_argument
@@ -30,9 +33,15 @@ class Command(BaseCommand):
         add("--reload", action="store_true", help="Restart when the code changes. This is for development.")
         add("command", nargs=argparse.REMAINDER, help="A jetbox command and its arguments.")
 
+    def run_from_argv(self, argv: list[str]) -> None:
+        if sys.platform != "win32":  # where a command cannot inherit a pipe
+            self._entry_point = EntryPoint.current()
+        super().run_from_argv(argv)
+
     def execute(self, *args: Any, **options: Any) -> Any:
-        self._check_on_reload = not options["skip_checks"]
-        if options["reload"]:  # a failed check must not end the reloader
+        self._with_checks = not options["skip_checks"]
+        # A failed check must not end the reloader, and a child need not repeat the worker's warnings.
+        if options["reload"] or _child.is_child():
             options["skip_checks"] = True
         return super().execute(*args, **options)
 
@@ -46,19 +55,28 @@ class Command(BaseCommand):
                 env = os.environ | backend_for(backend).empty_application()._environment()
                 sys.exit(subprocess.call([binary(), *command], env=env))
             show_logs()
-            if reload:
+            if _child.is_child():
+                if self._with_checks:  # they import the URLconf, and with it the views and their signal receivers
+                    run_checks()
+                _child.resume(lambda modules: backend_for(backend).application()._handlers)
+            elif reload:
                 self._run_with_reloader(backend, overrides)
             else:
-                backend_for(backend).application(**overrides).run()
+                self._application(backend, overrides).run()
         except JetboxError as error:
             raise CommandError(error) from error
+
+    def _application(self, backend: str, overrides: dict[str, Any]) -> Jetbox[None]:
+        app = backend_for(backend).application(**overrides)
+        app._origin = self._entry_point or app._origin
+        return app
 
     def _run_with_reloader(self, backend: str, overrides: dict[str, Any]) -> None:
         running: list[tuple[Jetbox[None], threading.Thread]] = []
 
         def run() -> None:
-            app = backend_for(backend).application(**overrides)
-            if self._check_on_reload:
+            app = self._application(backend, overrides)
+            if self._with_checks:
                 self.check()
             running.append((app, threading.current_thread()))
             app.run()

@@ -1,0 +1,106 @@
+"""Compares an argument with the value that its handler would receive.
+
+A value whose class the annotation names must arrive unchanged. Any other value is converted to the annotated type.
+"""
+
+import dataclasses
+import inspect
+from collections import deque
+from collections.abc import Iterator, Mapping
+from datetime import datetime, time
+from typing import Any, NamedTuple, get_type_hints
+
+from ._types import is_converted, mentions
+
+_SEQUENCES = (list, tuple, deque)
+_SETS = (set, frozenset)
+
+
+class Difference(NamedTuple):
+    text: str  # has the names of classes and fields, but no values
+    is_conversion: bool
+
+
+def differences(passed: Any, arrives: Any, hint: Any, field: str = "") -> Iterator[Difference]:
+    """field names the field of a model or dataclass that contains the value, and is empty outside of those."""
+    kind, other = type(passed), type(arrives)
+    subject = f"{kind.__name__} in {field}" if field else kind.__name__
+    # Outside of an object, plain JSON is input for the validators, such as a string for a UUID.
+    is_typed = is_converted(kind)
+    is_checked = is_typed or bool(field)
+
+    if kind is not other and _generic(kind) is not _generic(other):
+        if is_checked and _names(hint, kind) and (is_typed or not _equal(passed, arrives)):
+            fix = "give the members of the union a Literal field that tells them apart, or use separate parameters"
+            yield Difference(f"{subject} would become {other.__name__}; {fix}", False)
+            return
+        if is_typed:
+            yield Difference(f"{subject} arrives as {other.__name__}, because the annotation does not name it", True)
+
+    if (fields := _fields(arrives)) is not None:
+        for name, annotation in fields.items():
+            if isinstance(passed, Mapping) and name in passed:
+                yield from differences(passed[name], getattr(arrives, name), annotation)
+            elif _fields(passed) is not None and hasattr(passed, name):
+                inner = f"{other.__name__}.{name}"
+                yield from differences(getattr(passed, name), getattr(arrives, name, None), annotation, inner)
+    elif (pairs := _pairs(passed, arrives)) is not None:
+        if field and len(passed) != len(arrives):
+            yield _changed(subject)
+        for ours, theirs in pairs:
+            yield from differences(ours, theirs, hint, field)
+    elif kind is other and is_checked and not _equal(passed, arrives):
+        yield _changed(subject)
+
+
+def _changed(subject: str) -> Difference:
+    fix = "the worker runs validators and __post_init__ again, so they must keep a value that is already valid"
+    return Difference(f"the value of {subject} would change; {fix}", False)
+
+
+def _generic(kind: type) -> type:
+    """Return Box for Pydantic's class Box[int]."""
+    return getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind
+
+
+def _names(hint: Any, kind: type) -> bool:
+    return mentions(hint, lambda named: isinstance(named, type) and _generic(named) is _generic(kind))
+
+
+def _fields(value: Any) -> dict[str, Any] | None:
+    """Return the annotations of the fields that are sent, or None unless value is a model or a dataclass."""
+    from pydantic import BaseModel
+
+    kind = type(value)
+    if declared := getattr(kind, "__pydantic_fields__", None):
+        extra = dict.fromkeys(value.model_extra or ()) if isinstance(value, BaseModel) else {}
+        return {name: field.annotation for name, field in declared.items() if not field.exclude} | extra
+    if not dataclasses.is_dataclass(kind):
+        return {} if isinstance(value, BaseModel) else None
+    try:
+        hints = get_type_hints(kind)
+    except NameError:  # Pydantic has also searched the scope in which the class was defined
+        hints = {}
+    return {field.name: hints.get(field.name, field.type) for field in dataclasses.fields(kind)}
+
+
+def _pairs(passed: Any, arrives: Any) -> list[tuple[Any, Any]] | None:
+    """Return the corresponding keys and items of two collections, or None for other values."""
+    if isinstance(passed, Mapping) and isinstance(arrives, Mapping):
+        if passed.keys() <= arrives.keys() or len(passed) != len(arrives):
+            return [(item, arrives[key]) for key, item in passed.items() if key in arrives]
+        return [*zip(passed, arrives, strict=True), *zip(passed.values(), arrives.values(), strict=True)]
+    if isinstance(passed, _SETS) and isinstance(arrives, _SETS):
+        return list(zip(passed - arrives, arrives - passed, strict=False))
+    if isinstance(passed, _SEQUENCES) and isinstance(arrives, _SEQUENCES):
+        return list(zip(passed, arrives, strict=False))
+    return None
+
+
+def _equal(passed: Any, arrives: Any) -> bool:
+    if isinstance(passed, datetime | time) and type(passed) is type(arrives):
+        return bool(passed.isoformat() == arrives.isoformat())  # a named zone arrives as its offset
+    if type(passed) is type(arrives) and inspect.getattr_static(passed, "__eq__") is object.__eq__:
+        return True  # its instances cannot be compared
+    # An array compares its elements, and NaN differs from itself.
+    return (passed == arrives) is not False or (passed != passed and arrives != arrives)

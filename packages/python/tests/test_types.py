@@ -1,0 +1,132 @@
+"""A typed argument arrives as it was passed, or enqueue refuses it."""
+
+import logging
+import unittest
+from dataclasses import dataclass, field
+from datetime import date, datetime
+from decimal import Decimal
+from enum import IntEnum
+from typing import Any, Generic, Literal, TypeVar
+from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
+
+from pydantic import BaseModel, Field, field_validator
+
+from jetbox._arguments import Parameters
+
+T = TypeVar("T")
+ID = uuid4()
+
+
+@dataclass(frozen=True)
+class Charge:
+    cents: int
+
+
+@dataclass(frozen=True)
+class Refund:
+    cents: int
+
+
+@dataclass(frozen=True)
+class Fee(Charge):
+    reason: str = ""
+
+
+@dataclass
+class Tagged:
+    cents: int
+    kind: Literal["tagged"] = "tagged"
+
+
+@dataclass
+class Doubled:
+    cents: int
+
+    def __post_init__(self) -> None:
+        self.cents *= 2
+
+
+@dataclass
+class Numbered:
+    id: UUID = field(default_factory=uuid4)
+
+
+class Price(BaseModel):
+    cents: int
+
+    @field_validator("cents")
+    @classmethod
+    def from_euros(cls, value: int) -> int:
+        return value * 100
+
+
+class Box(BaseModel, Generic[T]):
+    item: T
+
+
+class Order(BaseModel):
+    entry: Charge | Refund | None = None
+    ratio: float | None = None
+    notes: dict[str, Any] = {}
+    local: str = Field(default="", exclude=True)
+
+
+class Level(IntEnum):
+    HIGH = 1
+
+
+def send(hint: Any, value: Any) -> Any:
+    def handler(argument: Any) -> None: ...
+
+    handler.__annotations__["argument"] = hint
+    parameters = Parameters("job", handler, 0, typed=True)
+    return parameters.restore(*parameters.store([value], {}))[0][0]
+
+
+class ArrivalTests(unittest.TestCase):
+    def test_a_value_that_would_change_is_refused_without_being_quoted(self) -> None:
+        changed: list[tuple[Any, Any]] = [
+            (Charge | Refund, Refund(500)),
+            (Fee | Charge, Charge(500)),
+            (list[Charge | Refund], [Charge(1), Refund(500)]),
+            (dict[UUID, Charge | Refund], {ID: Refund(500)}),
+            (set[Charge | Refund], {Refund(500)}),
+            (Order, Order(entry=Refund(500))),
+            (Order, {"entry": Refund(500)}),
+            (Order, Order(ratio=float("inf"))),
+            (Price, Price(cents=5)),
+            (Box[Price], Box(item=Price(cents=5))),
+            (Doubled, Doubled(250)),
+            (int | Level, Level.HIGH),
+        ]
+        for hint, value in changed:
+            with self.subTest(hint):
+                self.assertRaisesRegex(TypeError, "^(?!.*500).*would not arrive as it was passed", send, hint, value)
+
+    def test_a_value_that_survives_is_accepted_silently(self) -> None:
+        ambiguous = datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
+        kept: list[tuple[Any, Any, Any]] = [
+            (UUID, str(ID), ID),
+            (Price, {"cents": 5}, Price(cents=5)),
+            (Decimal, 5, Decimal(5)),
+            (list[UUID], (ID,), [ID]),
+            (Charge | Tagged, Tagged(5), Tagged(5)),
+            (Numbered, Numbered(ID), Numbered(ID)),
+            (dict[date, Decimal], {date.max: Decimal("0.10")}, {date.max: Decimal("0.10")}),
+            (Box[Charge], Box(item=Charge(5)), Box[Charge](item=Charge(5))),
+            (Order, Order(local="excluded", notes={"pair": (1, 2)}), Order(notes={"pair": [1, 2]})),
+            (datetime, ambiguous, datetime.fromisoformat("2026-10-25T02:30+02:00")),
+        ]
+        for hint, value, expected in kept:
+            with self.subTest(hint), self.assertNoLogs("jetbox"):
+                self.assertEqual(send(hint, value), expected)
+
+    def test_a_class_that_the_annotation_does_not_name_is_converted_with_a_warning(self) -> None:
+        converted: list[tuple[Any, Any, Any]] = [
+            (Charge, Fee(5, "late"), Charge(5)),
+            (Order, Order(notes={"id": ID}), Order(notes={"id": str(ID)})),
+        ]
+        for hint, value, expected in converted:
+            with self.subTest(hint), self.assertLogs("jetbox", logging.WARNING):
+                self.assertEqual(send(hint, value), expected)
