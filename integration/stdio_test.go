@@ -266,3 +266,47 @@ func TestStdio_SendsASnoozedJobToTheBackOfItsQueue(t *testing.T) {
 	}
 	p.eventually(1, `SELECT count(*) FROM jetbox.job_status(ARRAY[$1::uuid]) WHERE waits_for = 'the end of its snooze' AND run_at > now() + '50 minutes'`, first["id"])
 }
+
+func TestStdio_SharesTheParentsCapacityAmongItsQueues(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	l := newBareLab(t)
+	const first = `{"protocol": 1, "capacity": %d, "config": {"worker": {"calls": 2, "queues": {"bulk": {}},
+		"handlers": [{"subject": "jobs.export", "queue": "bulk", "timeout": "5m"}, {"subject": "jobs.mail", "timeout": "5m"}]}}}`
+	start := func(capacity int) *parent {
+		return startParent(l, strings.ReplaceAll(fmt.Sprintf(first, capacity), "\n", ""))
+	}
+	busy := start(1)
+	l.exec(`SELECT jetbox.enqueue('jobs.export', '{}')`)
+	export := busy.hear("job")
+	l.exec(`SELECT jetbox.enqueue('jobs.mail', '{}') FROM generate_series(1, 2)`)
+	idle := start(2)
+	for range 2 {
+		idle.say(`{"type": "done", "call": %v}`, idle.hear("job")["call"])
+	}
+	l.eventually(2, `SELECT count(*) FROM jetbox.inbox`)
+	idle.stop()
+
+	l.exec(`SELECT jetbox.enqueue('jobs.mail', '{}')`)
+	busy.say(`{"type": "capacity", "capacity": 2}`)
+	for _, job := range []map[string]any{busy.hear("job"), export} {
+		busy.say(`{"type": "done", "call": %v}`, job["call"])
+	}
+	l.eventually(4, `SELECT count(*) FROM jetbox.inbox`)
+	busy.stop()
+}
+
+func TestStdio_CancelsAJobThatHasNotStartedWithinItsTimeout(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	p := startParent(newBareLab(t), hello)
+	p.exec(`SELECT jetbox.enqueue('jobs.late', '{}')`)
+	late := p.hear("job")
+	p.eventually(1, `SELECT count(*) FROM jetbox.at_work WHERE message_id = $1`, late["id"]) // which takes longer than the timeout
+	p.exec(`SELECT jetbox.cancel($1::uuid)`, late["id"])
+	if cancel := p.hear("cancel"); cancel["call"] != late["call"] || cancel["reason"] != "cancelled" {
+		t.Errorf("got %v, want a cancellation of call %v", cancel, late["call"])
+	}
+	p.say(`{"type": "deferred", "call": %v}`, late["call"])
+	p.stop()
+}
