@@ -40,7 +40,10 @@ func withEachEnd(t *testing.T, test func(e *env, end func(pgx.Tx), runs int)) {
 	}
 }
 
-const blockedSQL = `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'`
+const (
+	ordersSQL  = `CREATE TABLE orders (id int PRIMARY KEY, shipped int); INSERT INTO orders VALUES (1, 0)`
+	blockedSQL = `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'`
+)
 
 func TestCancel_KeepsAJobFromStartingWhileItIsOpen(t *testing.T) {
 	testenv.Slow(t)
@@ -83,7 +86,7 @@ func TestCancel_DoesNotDeadlockWithTheHandlerOfItsJob(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
 	withEachEnd(t, func(e *env, end func(pgx.Tx), runs int) {
-		e.exec(`CREATE TABLE orders AS SELECT 0 AS shipped`)
+		e.exec(ordersSQL)
 		id, tx := e.enqueueAndBegin()
 		locked, finish := make(chan struct{}, 10), make(chan struct{})
 		cfg := e.config()
@@ -119,7 +122,7 @@ func TestCancel_GetsItsLockFromAHandlerThatWaitsForTheApplication(t *testing.T) 
 	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
-	e.exec(`CREATE TABLE orders AS SELECT 0 AS shipped`)
+	e.exec(ordersSQL)
 	id, tx := e.enqueueAndBegin()
 	if _, err := tx.Exec(t.Context(), `UPDATE orders SET shipped = shipped`); err != nil {
 		t.Fatal(err)
