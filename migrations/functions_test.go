@@ -329,8 +329,8 @@ func TestKnown_TellsWhatIsDoneDeadOrTriedByConsumer(t *testing.T) {
 		SELECT string_agg(right(id::text, 1) || ' ' || kind, ', ' ORDER BY id, kind)
 		FROM jetbox.inbox_state('w', ARRAY(SELECT ('00000000-0000-0000-0000-00000000000' || n)::uuid FROM generate_series(1, 6) n), NULL)`
 	var got string
-	if err := db.QueryRow(t.Context(), askSQL).Scan(&got); err != nil || got != "1 done, 3 dead, 3 last failed, 3 tried, 5 last failed, 5 tried" {
-		t.Errorf("known: %q, %v, want 1 done, 3 dead and tried, 5 tried", got, err)
+	if err := db.QueryRow(t.Context(), askSQL).Scan(&got); err != nil || got != "1 done, 3 dead, 3 last failed, 5 last failed" {
+		t.Errorf("known: %q, %v, want 1 done, 3 dead and failed, 5 failed", got, err)
 	}
 }
 

@@ -170,6 +170,7 @@ func TestEvery_TakesTheSameInATurkishDatabase(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = admin.Close(context.Background()) }()
+	must(t, admin, `SET idle_session_timeout = 0`) // it is idle until the end of the test
 	if _, err := admin.Exec(t.Context(), `CREATE DATABASE `+name+` TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C' LOCALE_PROVIDER icu ICU_LOCALE 'tr-TR'`); err != nil {
 		t.Skip("this server cannot make one:", err)
 	}

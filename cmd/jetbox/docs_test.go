@@ -18,6 +18,7 @@ import (
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
 	"github.com/jetboxhq/jetbox/cmd/internal/postgres"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/node"
 )
 
 // readPage returns the text of a document, given its path from the root of the repository.
@@ -136,7 +137,7 @@ func registered(t *testing.T) map[string]string {
 		t.Fatal(err)
 	}
 	defer s.close()
-	if err := s.openPools(t.Context(), db, 100); err != nil {
+	if err := s.openPools(t.Context(), db, node.Parts{API: 1}, 100); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.newWorker(t.Context(), db); err != nil {
