@@ -86,6 +86,13 @@ class StartupTests(unittest.TestCase):
         config = configure(jobs._handlers.jobs.values(), {"default": 1}, {}, {"worker": {"max_attempts": 2}})
         self.assertEqual([entry["max_attempts"] for entry in config["worker"]["handlers"]], [2, 7])
 
+    def test_an_option_without_an_effect_is_a_warning(self) -> None:
+        jobs: Jetbox[Any] = Jetbox(adapters.create("psycopg"))
+        jobs.transactional("report", time_zone="Europe/Berlin")(handler)
+        with self.assertLogs("jetbox", "WARNING") as logs:
+            configure(jobs._handlers.jobs.values(), divide({"default"}, set(), {"blk": 2}, 10, 0), {}, {})
+        self.assertRegex("\n".join(logs.output), "queue blk.*\n.*time_zone of the job report")
+
     def test_concurrency_is_divided_among_the_queues_that_run(self) -> None:
         queues = {"default", "bulk", "mail", "search"}
         self.assertEqual([divide(queues, only, 8, 10, 0)["bulk"] for only in ({"bulk"}, set())], [8, 2])

@@ -8,6 +8,7 @@ from typing import Any
 
 import adapters
 import behavior
+import psycopg
 import sentry_sdk
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
@@ -76,6 +77,29 @@ class WorkerTests(DatabaseTest):
         [event] = recorder.events
         self.assertEqual(traces, [span.get_span_context().trace_id] * 2)
         self.assertEqual((event["contexts"]["trace"]["trace_id"], event.get("user")), (request.trace_id, None))
+
+    def test_a_job_yields_its_locks_to_a_transaction_that_is_cancelling_it(self) -> None:
+        errors: list[BaseException] = []
+        locked, cancelling = threading.Event(), threading.Event()
+        jobs: Jetbox[Any] = Jetbox(self.db, on_error=lambda error, job: errors.append(error))
+
+        @jobs.transactional("contended")
+        def contended(job: Job, tx: Any) -> int:
+            tx.execute("SELECT pg_advisory_xact_lock(8)")
+            locked.set()
+            cancelling.wait(60)
+            return job.attempt
+
+        job_id = contended.enqueue(self.tx)
+        self.tx.commit()
+        with self.db.pool, working(jobs):
+            eventually(locked.is_set)
+            with self.db.transaction() as tx:
+                self.assertTrue(jobs.cancel(tx, job_id))
+                cancelling.set()
+                tx.execute("SELECT pg_advisory_xact_lock(8)")
+                raise psycopg.Rollback
+            self.assertEqual((jobs.wait_for(job_id, timeout=60).result, errors), (1, []))
 
     def test_a_hung_job_returns_the_last_connection_of_psycopg(self) -> None:
         self.assert_returns_connection("psycopg")

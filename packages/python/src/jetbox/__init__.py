@@ -6,10 +6,10 @@ The adapters are in jetbox.psycopg and jetbox.sqlalchemy, and the backend for dj
 from ._app import Jetbox
 from ._database import AsyncDatabase, Database
 from ._enqueue import EnqueueOptions, NewJob
-from ._job import Job, JobOptions, Rule
+from ._job import Job, Rule
 from ._outcomes import Cancelled, Declined, Interrupted, JetboxError, Permanent, ProcessDied, RetryAfter, Snooze
 from ._status import FailedAttempt, JobStatus
-from ._task import Task
+from ._task import JobOptions, Task
 from ._testing import EnqueuedJob
 
 __all__ = [

@@ -11,18 +11,20 @@ from typing import Any, Concatenate, Unpack
 
 from . import _child, _signals, _testing
 from ._arguments import Parameters
-from ._attempt import Attempt, ErrorHook, Handlers, RunMiddleware
+from ._attempt import ErrorHook, Handlers, RunMiddleware
 from ._client import Client
 from ._config import Concurrency, configure, divide
 from ._coroutines import complete, in_thread
 from ._daemon import Daemon, logger
-from ._database import AsyncDatabase, Database, Tx, is_asynchronous
+from ._database import Adapter, AsyncDatabase, Database, Tx, adapter, is_asynchronous
+from ._definition import Call, Definition
 from ._enqueue import EnqueueMiddleware
-from ._job import Definition, Job, JobOptions, Rule
+from ._job import Job, Rule
 from ._outcomes import JetboxError
 from ._processes import ProcessOptions
+from ._source import URL, Source, choose_source, variables
 from ._spawning import Origin
-from ._task import P, Task
+from ._task import JobOptions, P, Task
 from ._testing import EnqueuedJob
 from ._worker import Worker
 
@@ -32,7 +34,7 @@ class Jetbox(Client[Tx]):
 
     Args:
         db: An adapter from jetbox.psycopg or jetbox.sqlalchemy.
-        url: The daemon's connection to Postgres. The default is that of db.
+        url: The daemon's connection to Postgres, or a function that returns it. The default is that of db.
         concurrency: Concurrent jobs in this process, in total or by queue. The default is the pool's size minus two.
         queues: The queues that this worker runs. The default is those in JETBOX_QUEUES, or else all.
         processes: Runs each job in one of this many child processes, instead of a thread.
@@ -50,7 +52,7 @@ class Jetbox(Client[Tx]):
         self,
         db: Database[Tx] | AsyncDatabase[Tx],
         *,
-        url: str | None = None,
+        url: URL | None = None,
         concurrency: Concurrency = None,
         queues: Sequence[str] = (),
         processes: int | None = None,
@@ -98,7 +100,7 @@ class Jetbox(Client[Tx]):
             fix = "def" if is_async else "async def, and use functools.wraps in its decorators"
             raise JetboxError(f"the job {name} cannot use the transactions of its adapter: define it with {fix}")
 
-        def call(attempt: Attempt, tx: Tx) -> object:
+        def call(attempt: Call, tx: Tx) -> object:
             args, kwargs = attempt.arguments
             return handler(attempt.job, *([tx] if transactional else []), *args, **kwargs)
 
@@ -119,8 +121,12 @@ class Jetbox(Client[Tx]):
             raise JetboxError(f"the job {job.name} was defined after the worker had started: define it earlier")
         self._handlers.jobs[job.subject] = job
 
+    def _source(self) -> Source:
+        return choose_source(self._db, self._env.get("DATABASE_URL") or self._url)
+
     def _environment(self) -> dict[str, str]:
-        return {"DATABASE_URL": self._env.get("DATABASE_URL") or self._url or self._db.url(), **self._env}
+        """Return the variables for a short command."""
+        return self._env | {"DATABASE_URL": self._source().url}
 
     def migrate(self) -> None:
         """Install or upgrade the schema. The worker also does this, if its database user is allowed to."""
@@ -153,17 +159,31 @@ class Jetbox(Client[Tx]):
                 self._worker = None
 
     def _serve(self, worker: Worker) -> None:
-        jobs, env = self._handlers.jobs.values(), self._environment()
-        only = set((os.environ | env).get("JETBOX_QUEUES", "").replace(",", " ").split())
+        jobs, source = self._handlers.jobs.values(), self._source()
+        only = set((os.environ | self._env).get("JETBOX_QUEUES", "").replace(",", " ").split())
         calls = divide({job.queue for job in jobs}, only, self._concurrency, self._db.pool_size(), self._processes)
-        transactional = {job.queue for job in jobs if job.transactional and (job.queue in only or not only)}
+        running = [job for job in jobs if job.queue in only or not only]
+        transactions = sum(calls[queue] for queue in {job.queue for job in running if job.transactional})
         processes = None
         if self._processes:
             processes = ProcessOptions(self._processes, self._max_jobs, self._origin or _child.loader_for(self))
         elif self._max_jobs:
             logger.warning("max_jobs_per_process has no effect, because jobs run in threads: also set processes")
+        if not processes:
+            self._check_pool(sum(calls[queue] for queue in {job.queue for job in running}), transactions)
         config = configure(jobs, calls, self._rules, self._config)
-        worker.serve(config, env, sum(calls[queue] for queue in transactional), processes)
+        with variables(source) as connection:
+            worker.serve(config, self._env | connection, transactions, processes)
+
+    def _check_pool(self, jobs: int, transactions: int) -> None:
+        size = self._db._pool_limit() if isinstance(self._db, Adapter) else self._db.pool_size()
+        if size is not None and size < (needed := adapter(self._db)._connections_needed(jobs, transactions)):
+            logger.warning(
+                "the pool has at most %d connections, but the worker's concurrency needs %d, so jobs may wait for a "
+                "connection: enlarge the pool, or lower concurrency",
+                size,
+                needed,
+            )
 
     def stop(self) -> None:
         """Ask the worker to shut down gracefully. It can be called from any thread."""

@@ -15,7 +15,8 @@ from ._arguments import Arguments, split_headers
 from ._coroutines import Scope, enter, off_loop
 from ._daemon import logger
 from ._database import ABORTED, SQL, TAKEN_OVER, adapter, sqlstate, transaction
-from ._job import Definition, Job, parse_time
+from ._definition import Definition
+from ._job import Job, parse_time
 from ._monitor import Monitor
 from ._outcomes import AlreadyEnded, Declined, Deferred, JetboxError, Permanent, Snooze
 
@@ -24,9 +25,9 @@ RunMiddleware = Callable[[Job, Any], Scope]
 Send = Callable[[str], None]
 
 _BEGIN = "SELECT pg_current_xact_id()::text || ' ' || current_setting('role')"
-_RESTORE = "SELECT pg_current_xact_id_if_assigned()::text FROM set_config('role', %s::text, true)"
-_ANSWER = """SELECT jetbox.answer_job(%s::text::uuid, %s::text, {result})::text
-WHERE pg_current_xact_id_if_assigned()::text = %s::text"""
+_RESTORE = "SELECT set_config('role', %s::text, true)"
+_CHECK = "jetbox.check_transaction(%s::text::xid8)"
+_ANSWER = f"SELECT jetbox.finish_job(%s::text::uuid, %s::text, {{result}})::text WHERE {_CHECK}"
 
 
 @dataclass(frozen=True)
@@ -76,7 +77,7 @@ class Attempt:
         self.in_test = nested is not None
         self.result: Any = None
         self.encoded = "null"
-        self.inner_task: asyncio.Task[Any] | None = None  # while a synchronous job runs an event loop of its own
+        self.inner_task: asyncio.Task[Any] | None = None
         self._task: asyncio.Task[Any] | None = None  # while it awaits the handler
         self._xid = ""
         self._answered = self._intact = False
@@ -171,10 +172,11 @@ class Attempt:
                 raise Deferred("the job got no connection") from error
             try:
                 await self._call_in(tx, sql, role)
-                if not self.in_test:
-                    await self._answer(sql)
+                await (self._check(sql) if self.in_test else self._answer(sql))
                 return
             except BaseException as error:
+                if sqlstate(error) == "JB006" and not isinstance(error, Permanent):
+                    raise Permanent(TAKEN_OVER) from None
                 if sqlstate(error) == "25P02" and not isinstance(error, Permanent):
                     raise JetboxError(ABORTED) from error
                 suppressed = error
@@ -182,7 +184,7 @@ class Attempt:
         raise suppressed  # the adapter has rolled back without an exception, as it does for psycopg.Rollback
 
     async def _call_in(self, tx: Any, sql: SQL, role: str) -> None:
-        """Call the handler, restore the role, and check that the transaction is still the same."""
+        """Call the handler and restore the role. After a failure, find out whether the transaction is intact."""
         self._discard = self._adapter._discarder(tx)
         try:
             try:
@@ -194,29 +196,31 @@ class Attempt:
                     self._discard = None
         except BaseException as error:
             try:
-                self._intact = await sql(_RESTORE, role) == [self._xid]
+                await sql(_RESTORE, role)
+                await self._check(sql)
+                self._intact = True
             except Exception as unusable:  # _transact asks another connection
-                logger.debug("the transaction of the job %s is aborted or lost: %r", self.job.id, unusable)
-            else:
-                if not self._intact:
+                if sqlstate(unusable) == "JB006":
                     raise Permanent(TAKEN_OVER) from error
+                logger.debug("the transaction of the job %s is aborted or lost: %r", self.job.id, unusable)
             raise
-        if await sql(_RESTORE, role, role=None) != [self._xid]:
-            raise Permanent(TAKEN_OVER)
+        await sql(_RESTORE, role, role=None)
+
+    async def _check(self, sql: SQL) -> None:
+        await sql(f"SELECT {_CHECK}::text", self._xid)
 
     async def _answer(self, sql: SQL) -> None:
         result = "jetbox.declined(%s::text::json)" if isinstance(self.result, Declined) else "%s::text::json"
         try:
-            rows = await sql(
-                _ANSWER.format(result=result), self.job.id, self.definition.subject, self.encoded, self._xid
-            )
+            await sql(_ANSWER.format(result=result), self.job.id, self.definition.subject, self.encoded, self._xid)
         except Exception as error:
             if sqlstate(error) == "JB002":
                 self._intact = True
                 raise AlreadyEnded("the job has already ended") from None
+            if sqlstate(error) == "55P03":  # an open transaction is cancelling the job, and may need its locks
+                self._intact = True
+                raise Snooze(1) from None
             raise
-        if not rows:
-            raise Permanent(TAKEN_OVER)
         self._answered = True
 
     async def _has_committed(self) -> bool:

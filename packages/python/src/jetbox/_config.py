@@ -4,7 +4,9 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from ._job import Definition, Rule
+from ._daemon import logger
+from ._definition import Definition
+from ._job import Rule
 from ._outcomes import JetboxError
 
 Concurrency = int | Mapping[str, int] | None
@@ -18,7 +20,7 @@ _TERMS = {
     r"\bthen: jobs\.": "next: ",
     r"(\w+): true\b": r"\1=True",
     r"--http-addr( \(or HTTP_ADDR\))?|\bHTTP_ADDR\b": "the option dashboard",
-    r"\bDATABASE_URL\b": "the option url",
+    r"\bDATABASE_URL(_FILE)?\b": "the option url",
     r"the database URL points": "the daemon's connection (the option url) points",
     r"is not declared \(Queues; worker.queues in jetbox.yaml\)": "has no job",
     r"inbox: selected queues": "the option queues (or JETBOX_QUEUES)",
@@ -33,6 +35,8 @@ def divide(queues: set[str], only: set[str], concurrency: Concurrency, pool: int
     if processes and not isinstance(concurrency, int):
         share = processes  # each queue may use every idle process
     given = concurrency if isinstance(concurrency, Mapping) else {}
+    for unknown in sorted(given.keys() - queues - {"default"}):
+        logger.warning("concurrency names the queue %s, which has no job: correct the name, or remove it", unknown)
     return {queue: given.get(queue, share) for queue in queues | {"default"}}
 
 
@@ -56,6 +60,8 @@ def configure(
             schedules.append(
                 {"name": job.name.lstrip("_-"), "subject": job.subject} | _pick(job, ("cron", "time_zone"))
             )
+        elif "time_zone" in job.options:
+            logger.warning("the option time_zone of the job %s has no effect: also set cron, or remove it", job.name)
 
     return {
         **extra,

@@ -1,11 +1,15 @@
 """The interface between jetbox and a driver or ORM."""
 
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, closing, nullcontext
+import re
+import threading
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, closing, contextmanager, nullcontext
 from dataclasses import dataclass
+from functools import cache
 from typing import Any, Protocol, TypeVar
 
 from ._coroutines import Scope
+from ._daemon import logger
 from ._outcomes import JetboxError
 
 Tx = TypeVar("Tx")
@@ -14,6 +18,9 @@ Params = Sequence[str | None]
 ENDED = "the transaction has ended: wait for all threads and tasks that use it before you return or raise"
 ABORTED = "the handler caught a SQL error, which has aborted its transaction: re-raise it, or use a savepoint"
 TAKEN_OVER = "the handler ran COMMIT or ROLLBACK in a transaction that jetbox owns: use a savepoint instead"
+
+_CONSTRAINT = re.compile(r' \(constraint "\w+"\).*', re.DOTALL)
+_LONG_WAIT = 3  # seconds
 
 
 class Database(Protocol[Tx]):
@@ -55,6 +62,18 @@ class Adapter:
         """Report whether concurrent transactions would share a connection, or None if that is unknown."""
         return None
 
+    def _has_password_function(self) -> bool:
+        """Report whether url may return another password later."""
+        return False
+
+    def _pool_limit(self) -> int | None:
+        """Return how many connections the pool can open at most, or None if it has no limit."""
+        return None
+
+    def _connections_needed(self, jobs: int, transactions: int) -> int:
+        """Return the pool size for a worker's concurrent jobs, of which some may be transactional."""
+        return transactions + 1  # for a handler that also uses the pool outside its transaction
+
     def _opened(self) -> Scope:
         """Keep the pool open in a child process, where the application's main function does not run."""
         return nullcontext()
@@ -89,6 +108,27 @@ def label_session(connection: Any, label: str) -> None:
 def has_label(connection: Any, label: str) -> bool:
     """Report whether a connection of psycopg 2 or 3 has label, without a round trip."""
     return label in (connection.info.parameter_status("application_name") or "")
+
+
+@contextmanager
+def warning_about_long_wait() -> Iterator[None]:
+    """Enclose code that may have to wait for a connection of an exhausted pool."""
+    timer = threading.Timer(_LONG_WAIT, _warn_about_wait)
+    timer.daemon = True
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
+@cache  # once is enough
+def _warn_about_wait() -> None:
+    logger.warning(
+        "a call such as enqueue has been waiting for %s seconds, and the pool has no free connection: "
+        "if the caller already has a transaction, enqueue in that transaction, and otherwise enlarge the pool",
+        _LONG_WAIT,
+    )
 
 
 def adapter(db: object) -> Adapter:
@@ -140,4 +180,15 @@ class SQL:
                     "DATABASE_URL set, or in Django, add jetbox.django to INSTALLED_APPS and run "
                     "`python manage.py migrate`"
                 ) from error
+            if sqlstate(error) == "23514":
+                _omit_constraint(error)
             raise
+
+
+def _omit_constraint(error: BaseException | None) -> None:
+    """Reduce the message to jetbox's sentence. The error keeps its class, which the application may catch."""
+    while error:
+        error.args = tuple(_CONSTRAINT.sub("", part) if isinstance(part, str) else part for part in error.args)
+        if hasattr(error, "hide_parameters"):  # SQLAlchemy would quote the payload
+            error.hide_parameters = True
+        error = error.__cause__

@@ -9,6 +9,7 @@ from typing import Any, Literal, NoReturn, TypedDict
 from uuid import UUID
 
 from ._arguments import FORM_HEADER, Form
+from ._daemon import logger
 from ._database import SQL, sqlstate
 from ._outcomes import JetboxError
 from ._types import INSTALL
@@ -17,6 +18,9 @@ JobID = str | UUID
 Overlap = Literal["skip", "queue"]
 
 _JOB = "%s::text, %s::text::json, key => %s::text, headers => %s::text::json"
+# The subquery sees the schedule as it was before the statement.
+_EVERY = f"""SELECT (SELECT r.subject FROM jetbox.repeat r WHERE r.name = n.name) FROM (SELECT %s::text AS name) n,
+jetbox.every(n.name, %s::text, {_JOB}, time_zone => %s::text, overlap => %s::text)"""
 _TRACE_HEADERS = ("traceparent", "tracestate", "sentry-trace")
 
 
@@ -29,8 +33,10 @@ class EnqueueOptions(TypedDict, total=False):
     unique_key: str | None
     """Merges the job into a waiting job of the same kind that has the same unique key."""
     headers: Mapping[str, str] | None
+    once_key: str | None
+    """Any string. A job of the same kind that is enqueued again with this key does not run again."""
     id: JobID | None
-    """A UUID. A job that is enqueued twice with the same ID runs once."""
+    """Any UUID. All kinds of job share their IDs, and only the first job with an ID runs, so prefer once_key."""
     wait: timedelta | str | None
     """Delays a job that has a unique key, so that its duplicates are merged into it."""
     longest_wait: timedelta | str | None
@@ -47,6 +53,7 @@ class NewJob:
     key: str | None = None
     run_at: datetime | None = None
     unique_key: str | None = None
+    once_key: str | None = None
     id: JobID | None = None
     wait: timedelta | str | None = None
     longest_wait: timedelta | str | None = None
@@ -89,6 +96,7 @@ def _row(job: NewJob) -> dict[str, Any]:
         "headers": job.headers if job._form is None else job.headers | {FORM_HEADER: json.dumps(job._form)},
         "key": _text(job.key),
         "unique_key": _text(job.unique_key),
+        "once_key": _text(job.once_key),
         "message_id": _text(job.id),
         "wait": _text(job.wait),
         "longest_wait": _text(job.longest_wait),
@@ -104,7 +112,8 @@ def _params(job: NewJob) -> list[str | None]:
 
 
 def _special_options(job: NewJob) -> list[str]:
-    return [name for name in ("run_at", "unique_key", "id", "wait", "longest_wait") if getattr(job, name) is not None]
+    names = ("run_at", "unique_key", "once_key", "id", "wait", "longest_wait")
+    return [name for name in names if getattr(job, name) is not None]
 
 
 @dataclass(frozen=True)
@@ -160,8 +169,15 @@ class Producer:
                 raise JetboxError(f"the job of the schedule {name} cannot have {special[0]}: remove it")
             # Otherwise all future runs would join the trace of the request that created the schedule.
             job.headers = {header: value for header, value in job.headers.items() if header not in _TRACE_HEADERS}
-            call = f"every(%s::text, %s::text, {_JOB}, time_zone => %s::text, overlap => %s::text)"
-            await sql(f"SELECT jetbox.{call}::text", name, cron, *_params(job), time_zone, overlap)
+            [replaced] = await sql(_EVERY, name, cron, *_params(job), time_zone, overlap)
+            if replaced and replaced != f"jobs.{job.name}":
+                logger.warning(
+                    "the schedule %s of job %s was replaced by one of job %s: "
+                    "all kinds of job share the names of schedules, so use two names to keep both",
+                    name,
+                    replaced.removeprefix("jobs."),
+                    job.name,
+                )
 
 
 async def _insert(sql: SQL, jobs: Sequence[NewJob]) -> list[str]:

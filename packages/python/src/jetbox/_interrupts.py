@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from ._attempt import Attempt
+from ._definition import Call
 from ._outcomes import Cancelled, Interrupted
 
 _GRACE = 1  # seconds for a job to stop by itself
@@ -18,10 +18,10 @@ class Interrupter:
     """Interrupts at most one job, because the worker replaces a child after any cancellation."""
 
     def __init__(self) -> None:
-        self._running: Attempt | None = None  # only while the application's own code is running
+        self._running: Call | None = None  # only while the application's own code is running
         self._due = False
 
-    def call(self, handler: Callable[[Attempt, Any], Any], attempt: Attempt, tx: Any) -> Any:
+    def call(self, handler: Callable[[Call, Any], Any], attempt: Call, tx: Any) -> Any:
         """Call handler, which may be interrupted."""
         try:
             self._running = attempt

@@ -1,24 +1,13 @@
 """Jobs: their options, and what a handler knows about them."""
 
-import json
 import re
 import threading
 from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import Any, TypedDict
 
-from ._arguments import Parameters
-from ._daemon import logger
-from ._outcomes import Cancelled, Declined, Permanent
-from ._types import to_plain
-
-if TYPE_CHECKING:
-    from ._attempt import Attempt
-    from ._task import Task
-
-_MAX_RESULT = 900_000
+from ._outcomes import Cancelled
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -88,58 +77,6 @@ class Options(Rule, total=False):
     retry_delay: str
     """The delay before the first retry, which doubles with each further retry. The default is one second."""
     max_retry_delay: str
-
-
-class JobOptions(Options, total=False):
-    queue: str
-    next: "Task[Any, ...]"
-    """Runs after this job has succeeded, with its result as the payload and the same key."""
-    on_declined: "Task[Any, ...]"
-    on_dead: "Task[Any, ...]"
-
-
-@dataclass(frozen=True)
-class Definition:
-    """A job as the worker sees it. Its options name the next steps by subject."""
-
-    name: str
-    options: Mapping[str, Any]
-    transactional: bool
-    is_async: bool
-    parameters: Parameters
-    call: Callable[["Attempt", Any], Any]  # the second argument is the transaction, or None
-    observe: Callable[["Attempt"], AbstractContextManager[object]] = nullcontext  # encloses the transaction
-
-    @property
-    def subject(self) -> str:
-        return f"jobs.{self.name}"
-
-    @property
-    def queue(self) -> str:
-        return str(self.options.get("queue", "default"))
-
-    def next_step(self, result: Any) -> str | None:
-        """Return the subject of the job that follows result."""
-        return self.options.get("on_declined" if isinstance(result, Declined) else "next")
-
-    def encode(self, result: Any) -> str:
-        """Encode a result. If it cannot be stored, the job fails only if a next step needs it."""
-        value = result.result if isinstance(result, Declined) else result
-        try:
-            text = json.dumps(value, allow_nan=False, default=to_plain if self.parameters.typed else None)
-        except Exception as error:  # a serializer of the application can raise anything, and a retry would not help
-            fix = "return a value that json.dumps accepts"
-            if not self.next_step(result):
-                logger.warning("the result of job %s cannot be serialized, so it is not stored: %s", self.name, fix)
-                return '{"unencodable":true}'
-            raise Permanent(
-                f"the handler has finished, but its result cannot be passed to the next job: {fix}"
-            ) from error
-        if len(text) + (len('{"jetbox.declined" : }') if isinstance(result, Declined) else 0) <= _MAX_RESULT:
-            return text
-        if self.next_step(result):
-            raise Permanent(f"the result is larger than {_MAX_RESULT} bytes: store it elsewhere and return a reference")
-        return json.dumps({"truncated": True, "beginning": text[:1000]}) if self.transactional else text
 
 
 def parse_time(text: str | None) -> datetime | None:

@@ -7,10 +7,19 @@ from typing import Any, Generic, ParamSpec, Self
 
 from ._coroutines import complete
 from ._database import SQL, AsyncDatabase, Database, Tx
+from ._definition import Definition
 from ._enqueue import EnqueueOptions, JobID, NewJob, Producer, new_job
-from ._job import Definition
+from ._job import Options
 
 P = ParamSpec("P")
+
+
+class JobOptions(Options, total=False):
+    queue: str
+    next: "Task[Any, ...]"
+    """Runs after this job has succeeded, with its result as the payload and the same key."""
+    on_declined: "Task[Any, ...]"
+    on_dead: "Task[Any, ...]"
 
 
 @dataclass(frozen=True, eq=False)
@@ -33,13 +42,21 @@ class Task(Generic[Tx, P]):
         run_at: datetime | None = None,
         unique_key: str | None = None,
         headers: Mapping[str, str] | None = None,
+        once_key: str | None = None,
         id: JobID | None = None,
         wait: timedelta | str | None = None,
         longest_wait: timedelta | str | None = None,
     ) -> Self:
         """Return a copy that enqueues jobs with these settings, which EnqueueOptions describes."""
         given = EnqueueOptions(
-            key=key, run_at=run_at, unique_key=unique_key, headers=headers, id=id, wait=wait, longest_wait=longest_wait
+            key=key,
+            run_at=run_at,
+            unique_key=unique_key,
+            once_key=once_key,
+            headers=headers,
+            id=id,
+            wait=wait,
+            longest_wait=longest_wait,
         )
         return replace(self, _options=self._options | {k: v for k, v in given.items() if v is not None})
 

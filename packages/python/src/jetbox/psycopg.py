@@ -12,7 +12,7 @@ from psycopg.conninfo import conninfo_to_dict
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 
-from ._connection import cannot_pass, connection_string
+from ._connection import connection_string, resolved
 from ._coroutines import Scope
 from ._database import ABORTED, ENDED, TAKEN_OVER, Adapter, Params, has_label, label_session
 from ._outcomes import JetboxError
@@ -82,19 +82,23 @@ class _Pooled(Adapter):
         return self.pool.conninfo, self.pool.kwargs or {}
 
     def url(self) -> str:
-        conninfo, kwargs = self._settings()
-        if callable(conninfo) or callable(kwargs):
-            raise cannot_pass("that a function returns")
+        conninfo, kwargs = map(resolved, self._settings())
         return connection_string(conninfo_to_dict(conninfo) | {k: v for k, v in kwargs.items() if v is not None})
 
     def pool_size(self) -> int:
         self._settings()
         return int(self.pool.max_size)
 
+    def _pool_limit(self) -> int:
+        return self.pool_size()
+
+    def _has_password_function(self) -> bool:
+        return any(map(callable, self._settings()))
+
     def _connect(self) -> Any:
-        conninfo, kwargs = self._settings()
-        if callable(conninfo) or callable(kwargs):
+        if self._has_password_function():
             raise NotImplementedError
+        conninfo, kwargs = self._settings()
         return self.pool.connection_class.connect(conninfo, **kwargs)
 
     def _has_one_connection(self) -> bool:

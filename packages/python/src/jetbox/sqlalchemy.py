@@ -6,7 +6,14 @@ The session joins a transaction that jetbox owns, so its commit and rollback wor
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    asynccontextmanager,
+    closing,
+    contextmanager,
+    nullcontext,
+)
 from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
@@ -16,9 +23,9 @@ from sqlalchemy.exc import DBAPIError, InvalidRequestError
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import greenlet_spawn
 
-from ._connection import cannot_pass, connection_string, from_asyncpg
+from ._connection import CannotPass, connection_string, from_asyncpg, tls_of
 from ._coroutines import Scope
-from ._database import ABORTED, ENDED, TAKEN_OVER, Adapter, Params, label_session, sqlstate
+from ._database import ABORTED, ENDED, TAKEN_OVER, Adapter, Params, label_session, sqlstate, warning_about_long_wait
 from ._outcomes import JetboxError, Permanent
 
 if TYPE_CHECKING:
@@ -40,6 +47,14 @@ def _capture(dialect: object, record: object, cargs: list[Any], cparams: dict[st
         captured = _Captured()  # the pool logs its message, which must not contain the password
         captured.cargs, captured.cparams = cargs, cparams
         raise captured
+
+
+def _tls_of_connection(connection: Any) -> str | None:
+    """Only psycopg 2 and 3 reveal the settings of a connection. Any other may have the strictest ones."""
+    info = getattr(connection, "info", None)
+    if info and hasattr(info, "get_parameters"):
+        return tls_of(info.get_parameters())
+    return tls_of(info.dsn_parameters) if info and hasattr(info, "dsn_parameters") else "verify-full"
 
 
 def _statement(sql: str, params: Params) -> TextClause:
@@ -162,27 +177,45 @@ class _Sessions(Adapter):
         return engine
 
     def url(self) -> str:
+        return connection_string(self._parameters())
+
+    def _has_password_function(self) -> bool:
+        listeners: Any = self._engine.dialect.dispatch
+        return callable(self._parameters().get("password")) or len(listeners.do_connect) > 1  # one is _capture
+
+    def _parameters(self) -> dict[str, Any]:
+        """Return the arguments with which the engine would now connect, under libpq's names."""
         if not event.contains(self._engine, "do_connect", _capture):
             event.listen(self._engine, "do_connect", _capture)
         token, pool = _capturing.set(True), self._engine.pool.recreate()
         try:
-            pool.connect().close()
+            with closing(pool.connect()) as connection:
+                tls = _tls_of_connection(connection.driver_connection)
         except _Captured as captured:
-            if any(captured.cargs):
-                raise cannot_pass("dsn") from None
-            params = captured.cparams
+            params = captured.cparams | {"dsn": next(filter(None, captured.cargs), captured.cparams.get("dsn"))}
+            return from_asyncpg(params) if self._engine.driver == "asyncpg" else params
         except Exception as error:
-            raise cannot_pass("creator or do_connect") from error
-        else:
-            raise cannot_pass("creator or do_connect")
+            raise CannotPass("creator or do_connect", "verify-full") from error
         finally:
             _capturing.reset(token)
             pool.dispose()
-        return connection_string(from_asyncpg(params) if self._engine.driver == "asyncpg" else params)
+        raise CannotPass("creator or do_connect", tls)
 
     def pool_size(self) -> int:
         pool = self._engine.pool
         return pool.size() if isinstance(pool, QueuePool) and pool.size() else 10
+
+    def _pool_limit(self) -> int | None:
+        pool = self._engine.pool
+        if isinstance(pool, QueuePool) and pool.size() and pool._max_overflow >= 0:
+            return pool.size() + pool._max_overflow
+        return None
+
+    def _watching_pool(self, tx: Any) -> AbstractContextManager[None]:
+        """A session takes its connection from the pool only when it runs its first statement."""
+        pool = getattr(self._sessions.kw.get("bind"), "pool", None)
+        is_exhausted = isinstance(pool, QueuePool) and not pool.checkedin() and pool.checkedout() >= pool.size()
+        return warning_about_long_wait() if is_exhausted and hasattr(tx, "get_bind") else nullcontext()
 
     def _has_one_connection(self) -> bool:
         return isinstance(self._engine.pool, StaticPool)
@@ -250,7 +283,8 @@ class SQLAlchemy(_Sessions):
         self._sessions = maker if callable(maker) else sessionmaker(maker)
 
     def query(self, tx: Session, sql: str, params: Params) -> list[str]:
-        return list(tx.scalars(_statement(sql, params)))
+        with self._watching_pool(tx):
+            return list(tx.scalars(_statement(sql, params)))
 
     def transaction(self) -> AbstractContextManager[Session]:
         return self._transaction()
@@ -286,7 +320,8 @@ class AsyncSQLAlchemy(_Sessions):
         self._sessions = maker if callable(maker) else async_sessionmaker(maker, expire_on_commit=False)
 
     async def aquery(self, tx: "AsyncSession", sql: str, params: Params) -> list[str]:
-        return list(await tx.scalars(_statement(sql, params)))
+        with self._watching_pool(tx):
+            return list(await tx.scalars(_statement(sql, params)))
 
     def atransaction(self) -> "AbstractAsyncContextManager[AsyncSession]":
         return _in_greenlets(self._transaction())

@@ -164,9 +164,10 @@ def install_schema(using: str) -> None:
     """Install or upgrade the schema, if a backend uses the database whose alias is `using`."""
     for backend in task_backends.all():
         if isinstance(backend, Backend) and backend.database.alias == using:
-            env = backend.empty_application()._environment()
-            if backend.options.get("url") or "DATABASE_URL" in backend.options.get("env", {}):
+            source = backend.empty_application()._source()
+            url = source.url
+            if not source.is_adapter:
                 # That URL names the real database, even while Django is connected to a test database.
                 [name] = backend.database.query(None, "SELECT current_database()::text", [])
-                env["DATABASE_URL"] = with_database(env["DATABASE_URL"], name)
-            backend.empty_application(env=env).migrate()
+                url = with_database(url, name)
+            backend.empty_application(env={**backend.options.get("env", {}), "DATABASE_URL": url}).migrate()

@@ -1,14 +1,14 @@
 """The adapter for Django's connections, which belong to the current thread. Its transactions are therefore None."""
 
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from typing import Any
 
 from django.db import close_old_connections, connections, transaction
 from django.db.backends.signals import connection_created
 
 from .._connection import connection_string
-from .._database import Adapter, Params, has_label, label_session
+from .._database import Adapter, Params, has_label, label_session, warning_about_long_wait
 from .._outcomes import JetboxError
 
 
@@ -23,11 +23,24 @@ class DjangoDatabase(Adapter):
         return connection_string(connection.get_connection_params())
 
     def pool_size(self) -> int:
+        return self._pool_limit() or 10
+
+    def _pool_limit(self) -> int | None:
         pool = getattr(connections[self.alias], "pool", None)
-        return int(pool.max_size) if pool else 10
+        return int(pool.max_size) if pool else None
+
+    def _connections_needed(self, jobs: int, transactions: int) -> int:
+        return jobs  # each thread has one connection, which it keeps until its task ends
+
+    def _has_password_function(self) -> bool:
+        """A database backend for tokens overrides get_connection_params."""
+        return not type(connections[self.alias]).get_connection_params.__module__.startswith("django.")
 
     def query(self, tx: None, sql: str, params: Params) -> list[str]:
-        with connections[self.alias].cursor() as cursor:
+        wrapper = connections[self.alias]
+        with warning_about_long_wait() if not wrapper.connection and self._pool_limit() else nullcontext():
+            cursor = wrapper.cursor()
+        with cursor:
             cursor.execute(sql, params)
             return [row[0] for row in cursor.fetchall()]
 

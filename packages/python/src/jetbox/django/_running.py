@@ -15,8 +15,9 @@ from asgiref.sync import async_to_sync
 from django.core.cache import caches
 from django.utils import timezone
 
-from .._attempt import Attempt, is_failure
-from .._job import Definition, Job
+from .._attempt import is_failure
+from .._definition import Call, Definition
+from .._job import Job
 from .._outcomes import Declined, JetboxError, Permanent
 from ._database import fresh_connections
 from ._framework import PACKAGE, SUCCESSFUL, Status, Task, TaskContext, TaskError, TaskResult, signals
@@ -44,7 +45,7 @@ def define(task: Task, options: dict[str, Any], sender: type) -> Definition:
     )
 
 
-def _call(task: Task, sender: type, attempt: Attempt, tx: None) -> Any:
+def _call(task: Task, sender: type, attempt: Call, tx: None) -> Any:
     result, (args, kwargs) = _current.get()[1], attempt.arguments
     signals.task_started.send(sender, task_result=result)
     value = task.func(*([TaskContext(task_result=result)] if task.takes_context else []), *args, **kwargs)
@@ -52,7 +53,7 @@ def _call(task: Task, sender: type, attempt: Attempt, tx: None) -> Any:
     return async_to_sync(_awaited)(attempt, value) if inspect.isawaitable(value) else value
 
 
-async def _awaited(attempt: Attempt, value: Any) -> Any:
+async def _awaited(attempt: Call, value: Any) -> Any:
     attempt.inner_task = asyncio.current_task()
     try:
         while inspect.isawaitable(value):
@@ -76,7 +77,7 @@ def _like_a_request() -> Iterator[None]:
 
 
 @contextmanager
-def _observe(task: Task, sender: type, attempt: Attempt) -> Iterator[None]:
+def _observe(task: Task, sender: type, attempt: Call) -> Iterator[None]:
     """Enclose the task's transaction, so that task_finished reports a success only after the commit."""
     job, now = attempt.job, timezone.now()
     result = new_result(task, job.id, *attempt.arguments, status=Status.RUNNING, enqueued_at=job.enqueued_at)
