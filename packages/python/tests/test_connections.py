@@ -1,9 +1,11 @@
 """Passwords that change, the fallback to DATABASE_URL, and the warnings about pools."""
 
+import asyncio
 import os
 import ssl
 import unittest
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -13,14 +15,16 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
 from sqlalchemy import create_engine, event
+from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 from support import DatabaseTest, eventually, working
 from test_setup import asyncpg
 
 from jetbox import Jetbox, JetboxError, _database
+from jetbox._monitor import Monitor
 from jetbox._source import Source, choose_source, variables
 from jetbox.psycopg import AsyncPsycopg, Psycopg
-from jetbox.sqlalchemy import SQLAlchemy
+from jetbox.sqlalchemy import AsyncSQLAlchemy, SQLAlchemy
 
 
 @patch("jetbox._source._REFRESH", 0.01)
@@ -86,6 +90,9 @@ class FallbackTests(unittest.TestCase):
     def test_database_url_is_used_only_if_it_is_as_strict_as_the_pool(self) -> None:
         creator = SQLAlchemy(create_engine(adapters.engine_url(), creator=lambda: psycopg.connect(adapters.URL)))
         verified = asyncpg(ssl=ssl.create_default_context())
+        encrypted = AsyncSQLAlchemy(
+            create_async_engine("postgresql+asyncpg://", connect_args={"dsn": "postgresql://db/shop?sslmode=require"})
+        )
         revoking = Psycopg(ConnectionPool(adapters.URL, kwargs={"sslcrl": "revoked.pem"}, open=False))
         cases: list[tuple[Any, str, str | None]] = [
             (creator, "postgresql://db/shop", None),
@@ -93,7 +100,7 @@ class FallbackTests(unittest.TestCase):
             (verified, "host=db sslmode='verify-full'", None),
             (verified, "postgresql://db/shop?sslmode=require", "only if it has sslmode=verify-full"),
             (verified, "password='sslmode=verify-full'", "only if it has sslmode=verify-full"),
-            (asyncpg(dsn="postgresql://db/shop?sslmode=require"), "postgresql://db/shop", "sslmode=require"),
+            (encrypted, "postgresql://db/shop", "sslmode=require"),
             (revoking, "postgresql://db/shop?sslmode=verify-full", "setting sslcrl"),
             (creator, "", "setting creator"),
         ]
@@ -107,6 +114,18 @@ class FallbackTests(unittest.TestCase):
 
 
 class PoolTests(unittest.TestCase):
+    def test_the_busy_sessions_of_a_child_can_be_ended_by_their_label(self) -> None:
+        for adapter in ("psycopg", "sqlalchemy"):
+            db = adapters.create(adapter)
+            with self.subTest(adapter), getattr(db, "pool", nullcontext()), closing(asyncio.new_event_loop()) as loop:
+                with db.transaction():  # the application may have connected while it was being imported
+                    pass
+                db._label_sessions(f"jetbox:{adapter}")
+                with self.assertRaisesRegex(Exception, "terminating connection"), db.transaction() as tx:
+                    db.query(tx, "SELECT 'begun'", [])
+                    Monitor(db, loop).terminate_sessions(f"jetbox:{adapter}")
+                    db.query(tx, "SELECT 'still running'", [])
+
     def test_a_pool_that_is_too_small_is_a_warning(self) -> None:
         for adapter in ("psycopg", "sqlalchemy"):
             jobs: Jetbox[Any] = Jetbox(adapters.create(adapter, size=4), concurrency=4, dashboard="invalid")
