@@ -2,6 +2,9 @@
 .DEFAULT_GOAL := help
 .PHONY: help demo up services compare test nemesis nemesis-nightly controls surface lint fmt bench picture build record release image images
 
+# With -trimpath, Go's build cache does not depend on the directory of the checkout. The builds that tests start inherit the flag.
+export GOFLAGS := $(shell go env GOFLAGS) -trimpath
+
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
@@ -14,48 +17,69 @@ up: build ## run everything in one process, with its data in ./jetbox-data
 services: build ## run three example services, two of which subscribe to the events of the third
 	examples/services/run
 
-# GOTEST shows each package as it finishes, then what failed and what was skipped, with the reasons. It never reruns a failed
-# test: an occasional duplicate or loss is exactly the kind of bug that these tests exist to catch.
+# $(call gotest,NAME) shows each package as it finishes, then what failed and what was skipped, and saves the results as NAME.json. It never
+# reruns a failed test: an occasional duplicate or loss is exactly the kind of bug that these tests exist to catch.
 # A higher GOGC saves CPU time at the cost of memory. GORACE disables the race detector's one-second sleep when a test binary exits.
-GOTEST := GOGC=300 GORACE=atexit_sleep_ms=0 go tool gotestsum --format pkgname-and-test-fails
+RESULTS ?= bin/results
+gotest = GOGC=300 GORACE=atexit_sleep_ms=0 go tool gotestsum --format pkgname-and-test-fails --jsonfile $(RESULTS)/$(1).json
 # Test binaries link faster without debug information, which stack traces do not need. make lint runs go vet.
 TESTFLAGS := -count=1 -vet=off -ldflags='-s -w'
 
 # The tests spend much of their time waiting, so several packages and tests run concurrently, starting with the slowest packages.
 # The tests of whole systems run one package at a time, because they would starve the others of CPU time.
-ALL = $(shell go list ./cmd/jetbox ./outbox ./inbox ./internal/admin/dashboard ./... | grep -v -e /integration -e /endings)
+ENDINGS = $(shell go list ./internal/admin/endings)
+INTEGRATION = $(shell go list ./integration/...)
+ALL = $(filter-out $(ENDINGS) $(INTEGRATION),$(shell go list ./cmd/jetbox ./outbox ./inbox ./internal/admin/dashboard ./...))
 # Packages with long property tests are not run with the race detector, because it would slow them down tenfold.
 CORE = $(shell go list ./outbox ./inbox/... ./outbox/... ./internal/... | grep -v -E '/internal/(lab/|admin/|localenv|cron|streams|verdict|partitions)')
 # The quick tests leave out the internal packages that need servers, because the tests of the public packages cover their features.
 SLOW = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '$$1 ~ "/internal/" && /testenv/ { print $$1 }')
+# test-rest leaves these packages to test-race.
+RACED = $(CORE)
+MODULES = $(patsubst %/go.mod,%,$(wildcard */go.mod */*/go.mod))
 
 # $(call skipped,Test) lists the tests that make test skipped, fully or partly. $(call skipped,Package) lists their packages.
-QUICK_LOG := bin/quick-tests.json
-skipped = $(shell grep '"Action":"skip".*"Test"' $(QUICK_LOG) | sed -E 's/.*"$(1)":"([^"]*).*/\1/; /^Test/s,/.*,,' | sort -u)
+skipped = $(shell grep '"Action":"skip".*"Test"' $(RESULTS)/quick-short.json | sed -E 's/.*"$(1)":"([^"]*).*/\1/; /^Test/s,/.*,,' | sort -u)
 
 test: ## run the quick tests against real servers (about three minutes on two cores)
-	@$(GOTEST) --jsonfile $(QUICK_LOG) --hide-summary=skipped --packages="$(filter-out $(SLOW),$(ALL))" -- $(TESTFLAGS) -short -timeout 15m -p 3 -parallel 4
+	@$(call gotest,quick-short) --hide-summary=skipped --packages="$(filter-out $(SLOW),$(ALL))" -- $(TESTFLAGS) -short -timeout 15m -p 3 -parallel 4
 
-.PHONY: test-slow test-rest test-race test-systems
-test-slow: test-rest test-race test-systems ## run all tests, with the race detector for the relay and the worker (35 to 50 minutes on two cores)
+.PHONY: test-slow test-rest test-race test-race-short test-systems test-model test-postgres
+test-slow: test-rest test-race test-systems test-model ## run all tests, with the race detector for the relay and the worker (35 to 50 minutes on two cores)
 
 test-rest: test
-	@$(GOTEST) --packages="$(filter $(call skipped,Package),$(filter-out $(CORE),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 2 -parallel 4 \
+	@$(call gotest,rest) --packages="$(filter $(call skipped,Package),$(filter-out $(RACED),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 4 \
 		-run "^($$(echo $(call skipped,Test) | tr ' ' '|'))$$"
-	@$(GOTEST) --packages="$(filter $(SLOW),$(filter-out $(CORE),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3
+	@$(call gotest,internal) --packages="$(filter $(SLOW),$(filter-out $(RACED),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3
+	@$(call gotest,endings) --packages="$(ENDINGS)" -- $(TESTFLAGS) -timeout 35m -parallel 4
+	@for module in $(MODULES); do \
+		$(call gotest,module-$$(echo $$module | tr / -)) --raw-command -- go -C $$module test -json $(TESTFLAGS) ./... || exit; \
+	done
 
 test-race:
-	@$(GOTEST) --packages="$(CORE)" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3 -race
+	@$(call gotest,race) --packages="$(CORE)" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3 -race
 
+test-race-short:
+	@$(call gotest,race-short) --hide-summary=skipped --packages="$(CORE)" -- $(TESTFLAGS) -short -timeout 15m -p 3 -parallel 3 -race
+
+# The environment variable ONLY selects the tests of the next two targets, as go test -run does.
 test-systems:
-	$(GOTEST) --packages='./internal/admin/endings ./integration' -- $(TESTFLAGS) -timeout 55m -p 1 -parallel 4
-	$(GOTEST) --packages=./integration/differential -- $(TESTFLAGS) -timeout 35m -parallel 2 # each test runs several scenarios at once
-	cd deploy/check && go test $(TESTFLAGS) .
-	cd examples && go test $(TESTFLAGS) ./...
+	@$(call gotest,systems) --packages="$(filter-out %/differential %/nemesis,$(INTEGRATION))" -- $(TESTFLAGS) -timeout 55m -p 1 -parallel 4 -run "$$ONLY"
 
-.PHONY: test-nemesis
+test-model: # each test runs several scenarios concurrently
+	@$(call gotest,model) --packages=./integration/differential -- $(TESTFLAGS) -timeout 35m -parallel 2 -run "$$ONLY"
+
+test-postgres: # the tests whose results depend on the version of PostgreSQL, which is the first one in PATH
+	@$(call gotest,postgres) --packages='./cmd/jetbox ./internal/admin/doctor' -- $(TESTFLAGS) -timeout 10m -parallel 4 \
+		-run '^TestManagedPostgres_|^TestPostgres_FindsEachMistake$$'
+
+.PHONY: test-nemesis test-soak
 test-nemesis: ## test each fault on its own, random faults, and injected bugs (about 20 minutes)
-	go test -race -v -count=1 -timeout 60m ./integration/nemesis
+	@$(call gotest,nemesis) --format standard-verbose --packages=./integration/nemesis -- $(TESTFLAGS) -timeout 60m -race
+
+test-soak: ## run the model test with 30 seeds, starting at SEED, and upgrade 60 times under a running application
+	@$(call gotest,seeds) --packages=./integration/differential -- $(TESTFLAGS) -timeout 45m -run TestModel_HistoriesObeyTheRules -seed $(SEED) -seeds 30 -shrink 0
+	@$(call gotest,upgrades) --packages=./integration -- $(TESTFLAGS) -count=10 -timeout 30m -run TestUpgrade_AbortsNoTransactionOfTheApplication
 
 SEED ?= 1
 SEEDS ?= 20
@@ -107,7 +131,7 @@ picture: ## regenerate docs/dashboard.png from sample data
 	PICTURE=$(CURDIR)/docs/dashboard.png go test -count=1 -run TestPicture ./internal/admin/dashboard
 
 build: ## build bin/jetbox
-	CGO_ENABLED=0 go build -trimpath -ldflags='-s -w' -o bin/jetbox ./cmd/jetbox
+	CGO_ENABLED=0 go build -ldflags='-s -w' -o bin/jetbox ./cmd/jetbox
 
 record: build ## record the interfaces and the schema of a release, for compatibility tests (VERSION=v0.1.0)
 	deploy/record "$(VERSION)"

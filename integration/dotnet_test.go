@@ -22,7 +22,7 @@ import (
 func TestDotnet_ShipsEachOrderOnceWhileItIsKilled(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("dotnet"); err != nil {
-		t.Skip("this machine has no .NET")
+		t.Skip("needs .NET")
 	}
 	s := newShop(t, "dotnet", "dotnet", "build", "--configuration", "Release", "--output", "out")
 	s.env = append(s.env, fmt.Sprintf("DATABASE=Host=%s;Port=%s;Database=%s;Username=%s;Password=shop;No Reset On Close=true",

@@ -17,7 +17,7 @@ var routeRounds = flag.Int("route-rounds", 0, "compare the direct route to the l
 // not. A trivial SQL handler and payloads of 1 kB make the route matter as much as possible.
 func TestRoutes_ThroughPostgresCostsLittle(t *testing.T) {
 	if *routeRounds == 0 {
-		t.Skip("run this benchmark on a quiet machine, with -v -route-rounds 5")
+		t.Skip("not a check: run this benchmark on a quiet machine, with -v -route-rounds 5")
 	}
 	rates, p99s := map[string][]float64{}, map[string][]float64{}
 	routes := []string{"direct", "postgres"}

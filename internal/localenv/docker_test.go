@@ -10,7 +10,7 @@ func TestPostgres_RunsInDockerAndKeepsItsData(t *testing.T) {
 	t.Parallel()
 	f := finder{lookPath: onlyDocker}
 	if _, err := f.engine(t.Context()); err != nil {
-		t.Skip("no Docker engine")
+		t.Skip("needs Docker")
 	}
 	dir := t.TempDir()
 	for _, sql := range []string{`CREATE TABLE kept AS SELECT 42 AS n`, `SELECT n FROM kept`} {

@@ -24,7 +24,7 @@ import (
 func TestPicture(t *testing.T) {
 	file := os.Getenv("PICTURE")
 	if file == "" {
-		t.Skip("make picture draws it")
+		t.Skip("not a check: make picture runs it")
 	}
 	i := install(t)
 	i.relay()

@@ -78,6 +78,7 @@ func TestPostgres_IsQuietAboutAGoodDatabase(t *testing.T) {
 // Each case introduces one misconfiguration. The doctor must report that problem and no other.
 func TestPostgres_FindsEachMistake(t *testing.T) {
 	t.Parallel()
+	version := connect(t, testenv.EmptyDatabase(t)).PgConn().ParameterStatus("server_version")
 	for want, sql := range map[string]string{
 		"sequence_cache":                      `ALTER SEQUENCE jetbox.outbox_id_seq CACHE 20`,
 		"trigger":                             `ALTER TABLE jetbox.outbox DISABLE TRIGGER check_message`,
@@ -102,6 +103,9 @@ func TestPostgres_FindsEachMistake(t *testing.T) {
 		"schema_owner":                        `ALTER SCHEMA jetbox OWNER TO pg_database_owner; REVOKE USAGE ON SCHEMA jetbox FROM jetbox_producer`,
 		"foreign_object":                      `CREATE TABLE jetbox.orders (id int)`,
 	} {
+		if want == "transaction_timeout" && version < "17" {
+			continue // older servers lack the setting, so .ci/run full repeats this test on the newest PostgreSQL
+		}
 		t.Run(want, func(t *testing.T) {
 			t.Parallel()
 			db := plain(t)
@@ -109,9 +113,6 @@ func TestPostgres_FindsEachMistake(t *testing.T) {
 				sql = "ALTER DATABASE " + db.Database + " SET " + sql
 			}
 			conn := connect(t, db)
-			if want == "transaction_timeout" && conn.PgConn().ParameterStatus("server_version") < "17" {
-				t.Skip("this server has no such setting")
-			}
 			execute(t, conn, sql)
 			found := examine(t, db, doctor.Config{})
 			if got := checks(found); len(got) != 1 || got[0] != want {

@@ -21,7 +21,8 @@ import (
 )
 
 // settings configure a disposable test server. Prepared transactions are enabled because some tests use two-phase commit.
-var settings = []string{"fsync=off", "max_connections=300", "max_prepared_transactions=20"}
+// TEST_POSTGRES_SETTINGS adds settings, separated by spaces.
+var settings = strings.Fields("fsync=off max_connections=300 max_prepared_transactions=20 " + os.Getenv("TEST_POSTGRES_SETTINGS"))
 
 // Database returns a pool on a migrated database of the test's own.
 func Database(t testing.TB) *pgxpool.Pool {

@@ -103,6 +103,9 @@ func tempDir() (string, error) {
 type container func(context.Context) (testcontainers.Container, string, error)
 
 func (run container) find(ctx context.Context) (string, error) {
+	if os.Getenv("TEST_CONTAINERS") == "false" {
+		return "", errors.New("TEST_CONTAINERS is false")
+	}
 	asked, answered := context.WithTimeout(ctx, 5*time.Second)
 	defer answered()
 	if engine, err := testcontainers.NewDockerProvider(); err != nil || engine.Health(asked) != nil { // Health also closes the provider

@@ -1,8 +1,8 @@
 // Package testenv gives every test its own real database and stream, so that tests can run in parallel.
 //
 // A test binary starts its servers on first use. It uses TEST_DATABASE_URL and TEST_NATS_URL if they are set, then
-// tries containers, and finally an installed Postgres and an embedded NATS server. fsync is off. If no Postgres is
-// available, tests fail with installation instructions.
+// tries containers unless TEST_CONTAINERS is false, and finally an installed Postgres and an embedded NATS server. fsync is
+// off. If no Postgres is available, tests fail with installation instructions.
 //
 // A package that uses it needs one line: func TestMain(m *testing.M) { testenv.Main(m) }.
 package testenv
