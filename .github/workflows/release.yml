@@ -9,15 +9,15 @@ permissions:
 
 jobs:
   check:
-    uses: ./.github/workflows/ci.yml
+    uses: ./.github/workflows/checks.yml
+    with:
+      mode: full
+      additional-steps: nemesis
 
-  publish:
-    needs: check
+  # Everything is built before anything is published, so that a failed build cannot leave half a release behind.
+  build:
     runs-on: ubuntu-latest
     timeout-minutes: 60
-    permissions:
-      contents: write # the release and its files
-      packages: write # the images
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -28,12 +28,43 @@ jobs:
           go-version-file: go.mod
           cache: false # what is published depends on no other run
       - uses: docker/setup-buildx-action@37fe631027851001ddb9b187196cc803df7f5f0e # v4.3.0
+      - run: make release
+      - run: make packages VERSION="$GITHUB_REF_NAME"
+      - name: build the images for all platforms, and start one of them
+        run: |
+          docker buildx bake --file deploy/images.hcl
+          docker buildx bake --file deploy/images.hcl --set default.platform=linux/amd64 --load
+          docker run --rm "$IMAGE" version
+        env:
+          IMAGE: jetbox:candidate
+      - run: tar -cf dist.tar dist # an artifact does not keep the permissions of its files
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+        with:
+          name: dist
+          path: dist.tar
+
+  publish:
+    needs: [check, build]
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    permissions:
+      contents: write # the release and its files
+      packages: write # the images
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        with:
+          name: dist
+      - run: tar -xf dist.tar
+      - uses: docker/setup-buildx-action@37fe631027851001ddb9b187196cc803df7f5f0e # v4.3.0
       - uses: docker/login-action@4907a6ddec9925e35a0a9e82d7399ccc52663121 # v4.1.0
         with:
           registry: ghcr.io
           username: ${{ github.actor }}
           password: ${{ github.token }}
-      - run: make images IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}:$GITHUB_REF_NAME" # makes the files of the release, too
+      - run: IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}:$GITHUB_REF_NAME" docker buildx bake --file deploy/images.hcl --push
       - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes "$NOTES" dist/jetbox-* dist/checksums.txt
         env:
           GH_TOKEN: ${{ github.token }}
@@ -42,17 +73,12 @@ jobs:
   packages:
     needs: publish
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 30
     steps:
-      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
-          fetch-depth: 0 # the go command makes the version from the tags
-          persist-credentials: false
-      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
-        with:
-          go-version-file: go.mod
-          cache: false
-      - run: make packages VERSION="$GITHUB_REF_NAME"
+          name: dist
+      - run: tar -xf dist.tar
       # Both uploads skip what is already published, so that the job can be run again. The main package follows its binaries.
       - run: |
           npm config set //registry.npmjs.org/:_authToken "$NPM_TOKEN"
