@@ -34,12 +34,13 @@ ALL = $(filter-out $(ENDINGS) $(INTEGRATION),$(shell go list ./cmd/jetbox ./outb
 CORE = $(shell go list ./outbox ./inbox/... ./outbox/... ./internal/... | grep -v -E '/internal/(lab/|admin/|localenv|cron|streams|verdict|partitions)')
 # The quick tests leave out the internal packages that need servers, because the tests of the public packages cover their features.
 SLOW = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '$$1 ~ "/internal/" && /testenv/ { print $$1 }')
-# test-rest leaves these packages to test-race.
+# test-rest leaves the packages in RACED to test-race. If RACED is empty, it still does not repeat what test-race-short has run.
 RACED = $(CORE)
+RACED_SHORT = $(if $(wildcard $(RESULTS)/race-short.json),$(CORE))
 MODULES = $(patsubst %/go.mod,%,$(wildcard */go.mod */*/go.mod))
 
-# $(call skipped,Test) lists the tests that make test skipped, fully or partly. $(call skipped,Package) lists their packages.
-skipped = $(shell grep '"Action":"skip".*"Test"' $(RESULTS)/quick-short.json | sed -E 's/.*"$(1)":"([^"]*).*/\1/; /^Test/s,/.*,,' | sort -u)
+# $(call skipped,Test) lists the tests that the runs with -short skipped, fully or partly. $(call skipped,Package) lists their packages.
+skipped = $(shell grep -h '"Action":"skip".*"Test"' $(RESULTS)/*-short.json | sed -E 's/.*"$(1)":"([^"]*).*/\1/; /^Test/s,/.*,,' | sort -u)
 
 test: ## run the quick tests against real servers (about three minutes on two cores)
 	@$(call gotest,quick-short) --hide-summary=skipped --packages="$(filter-out $(SLOW),$(ALL))" -- $(TESTFLAGS) -short -timeout 15m -p 3 -parallel 4
@@ -50,7 +51,7 @@ test-slow: test-rest test-race test-systems test-model ## run all tests, with th
 test-rest: test
 	@$(call gotest,rest) --packages="$(filter $(call skipped,Package),$(filter-out $(RACED),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 4 \
 		-run "^($$(echo $(call skipped,Test) | tr ' ' '|'))$$"
-	@$(call gotest,internal) --packages="$(filter $(SLOW),$(filter-out $(RACED),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3
+	@$(call gotest,internal) --packages="$(filter $(SLOW),$(filter-out $(RACED) $(RACED_SHORT),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3
 	@$(call gotest,endings) --packages="$(ENDINGS)" -- $(TESTFLAGS) -timeout 35m -parallel 4
 	@for module in $(MODULES); do \
 		$(call gotest,module-$$(echo $$module | tr / -)) --raw-command -- go -C $$module test -json $(TESTFLAGS) ./... || exit; \
