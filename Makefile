@@ -71,7 +71,7 @@ test-model: # each test runs several scenarios concurrently
 	@$(call gotest,model) --packages=./integration/differential -- $(TESTFLAGS) -timeout 35m -parallel 2 -run "$$ONLY"
 
 test-postgres: # the tests whose results depend on the version of PostgreSQL, which is the first one in PATH
-	@$(call gotest,postgres) --packages='./cmd/jetbox ./internal/admin/doctor' -- $(TESTFLAGS) -timeout 10m -parallel 4 \
+	@$(call gotest,postgres) --packages='./cmd/jetbox ./internal/admin/doctor' -- $(TESTFLAGS) -timeout 10m -p 1 -parallel 4 \
 		-run '^TestManagedPostgres_|^TestPostgres_FindsEachMistake$$'
 
 .PHONY: test-nemesis test-soak

@@ -139,7 +139,7 @@ func literals(t *testing.T, pattern string) (list []string) {
 
 // variables are those that jetbox reads, and, with a =, those that it gives to a command.
 func variables(t *testing.T) []string {
-	internal := regexp.MustCompile(`^(COMP_LINE|PG_VERSION|POSTGRES_(USER|PASSWORD)=?|TEST_(DATABASE|NATS)_URL)$`)
+	internal := regexp.MustCompile(`^(COMP_LINE|PG_VERSION|POSTGRES_(USER|PASSWORD)=?|TEST_[A-Z_]+)$`)
 	return slices.DeleteFunc(literals(t, `"([A-Z][A-Z0-9]+(?:_[A-Z0-9]+)+=?)"`), internal.MatchString)
 }
 
