@@ -10,7 +10,10 @@ import (
 )
 
 // nodeAdapters are the libraries in packages/node/test/adapters.ts.
-var nodeAdapters = []string{"pg", "drizzle", "drizzle-postgres3", "drizzle-postgres4", "kysely", "knex", "typeorm", "sequelize", "prisma7", "prisma6"}
+var nodeAdapters = []string{
+	"pg", "drizzle", "drizzle-postgres3", "drizzle-postgres4", "kysely", "knex", "typeorm", "sequelize", "prisma7", "prisma6",
+	"sequelize-cls", "typeorm-transactional", "nestjs-cls",
+}
 
 // buildNodeTests runs packages/node/test/build in a copy of the package, and returns the directory of the test programs.
 // To save that time, run the script yourself and set TEST_NODE_BUILT to its directory.

@@ -54,6 +54,7 @@ const (
 	loseIdleConnection = "SET LOCAL idle_in_transaction_session_timeout = 1; pause; pause; try " + loseConnection
 	failAtCommit       = "INSERT INTO deferred VALUES (1), (1)"
 	takeLock           = "LOCK TABLE locked IN SHARE MODE"
+	passGate           = "SELECT 1 FROM pg_advisory_xact_lock_shared(1)"
 )
 
 var transactionRules = []transactionRule{
@@ -128,6 +129,11 @@ func (d *deployment) followsTheRulesAboutTransactions(lacks ...string) {
 	}
 	wait(hung)
 
+	for ending, want := range map[string]string{"COMMIT": `^\[\] cancelled`, "ROLLBACK": `^\[1\] done`} {
+		rule := transactionRule{"a job yields to an open cancellation that ends with " + ending, "script", "write 1; " + takeLock + "; " + passGate, "write 2", want}
+		wait(d.cancelWhileFinishing(func() string { return send(rule) }, ending))
+	}
+
 	proxy.failedBegins.Store(12) // more than the pool has connections
 	proxy.refusals.Store(4)
 	for i := range 8 {
@@ -149,6 +155,28 @@ func (d *deployment) followsTheRulesAboutTransactions(lacks ...string) {
 			d.t.Errorf("%s: got %s, want %s", rule.claim, got, rule.want)
 		}
 	}
+}
+
+// cancelWhileFinishing cancels a job in a transaction that then needs the handler's lock, while the handler is finishing. That
+// transaction must not be the victim of a deadlock. The result is the job's ID.
+func (d *deployment) cancelWhileFinishing(send func() string, ending string) string {
+	conn, err := d.db.Acquire(d.t.Context())
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	defer conn.Release()
+	run := func(sql string) {
+		if _, err := conn.Exec(d.t.Context(), sql); err != nil {
+			d.t.Fatalf("%s: %v", sql, err)
+		}
+	}
+	const waitingSQL = `SELECT count(*) FROM pg_locks JOIN pg_database d ON d.oid = database
+		WHERE datname = current_database() AND locktype = 'advisory' AND (classid, objid) = (0, 1) AND NOT granted`
+	run(`SELECT pg_advisory_lock(1)`)
+	id := send()
+	d.await("1", waitingSQL)
+	run(`BEGIN; SET LOCAL lock_timeout = 0; SELECT jetbox.cancel('` + id + `'); SELECT pg_advisory_unlock(1); LOCK TABLE locked; ` + ending)
+	return id
 }
 
 func (r transactionRule) uses(jobOrStep string) bool {

@@ -1,11 +1,11 @@
 // The worker and the test helpers both call handlers through this module.
 import { AsyncResource } from 'node:async_hooks'
 import { warnOnce } from './errors.js'
-import type { Definition, JobContext } from './job.js'
 import { type Middleware, surround } from './middleware.js'
 import { Declined, Permanent } from './outcomes.js'
 import { toJSON } from './producer.js'
 import { parse } from './schema.js'
+import type { Definition, JobContext } from './types.js'
 
 /** What a handler has returned. */
 export interface Outcome {

@@ -1,5 +1,5 @@
-import type { Definition, Rule } from './job.js'
 import { JetboxError } from './outcomes.js'
+import type { Definition, Rule } from './types.js'
 
 type Section = Record<string, unknown>
 
@@ -39,7 +39,7 @@ export function configure<Tx>(
     queue: options.queue,
     timeout: options.timeout,
     give_up_after: options.giveUpAfter ?? '1d',
-    max_attempts: options.maxAttempts,
+    max_attempts: options.maxAttempts ?? config?.worker?.max_attempts, // give_up_after would hide the worker's default
     retry_delay: options.retryDelay,
     max_retry_delay: options.maxRetryDelay,
     // biome-ignore lint/suspicious/noThenProperty: this is a key of jetbox.yaml

@@ -1,8 +1,10 @@
 // Translates the application's connection settings to a connection string with the same meaning for the daemon.
-import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import tls from 'node:tls'
+import { describe } from './errors.js'
 import { JetboxError } from './outcomes.js'
 
 export interface Connection {
@@ -12,67 +14,137 @@ export interface Connection {
   tls: Record<string, unknown> | undefined
   /** Whether the driver itself has set `checkServerIdentity`, to implement sslmode=verify-ca. */
   anyHostName?: boolean
+  /** Whether the credentials come from a function, and may change. */
+  expires?: boolean
+  /** A setting of the library that the daemon has no equivalent for. */
+  unsupported?: string | undefined
 }
 
-export function cannotPassOn(setting: string): JetboxError {
-  const fix = 'pass url to new Jetbox(), with a connection string that is equally secure'
-  return new JetboxError(`the jetbox process cannot inherit the setting "${setting}" from your pool: ${fix}`)
-}
+/** The variables that tell the daemon how to connect. */
+export type Address = { DATABASE_URL: string | undefined } | { DATABASE_URL_FILE: string }
 
-/** Calls `use` with a connection string. Certificates and keys are in a private directory until it has finished. */
-export async function withConnectionString(
-  connection: Connection,
-  use: (text: string) => Promise<void>,
+const refreshInterval = 15_000
+
+/** Calls `use` with the daemon's address. Secrets that it needs as files are in a private directory until then. */
+export async function withAddress(
+  current: () => Promise<Connection>,
+  env: NodeJS.ProcessEnv,
+  warn: (message: string) => void,
+  use: (address: Address) => Promise<void>,
 ): Promise<void> {
-  let directory: string | undefined
-  const remove = (): void => void (directory && rmSync(directory, { recursive: true, force: true }))
-  const store = (name: string, pem: unknown): string => {
-    if (!pem) return '' // this overrides a PG* variable that the application's driver ignores
-    const parts = [pem].flat()
-    if (!parts.every(part => typeof part === 'string' || Buffer.isBuffer(part))) throw cannotPassOn(`ssl.${name}`)
-    try {
-      directory ??= mkdtempSync(join(tmpdir(), 'jetbox-tls-'))
-      writeFileSync(join(directory, name), parts.join('\n'), { mode: 0o600 })
-      return join(directory, name)
-    } catch (cause) {
-      const fix = 'set TMPDIR to a writable directory, or pass url to new Jetbox()'
-      throw new JetboxError(`cannot store the TLS settings for the jetbox process: ${fix}`, { cause })
+  const connection = await current()
+  const setting = unsupportedSetting(connection)
+  if (setting) return use({ DATABASE_URL: fallback(setting, connection, env, warn) })
+
+  const files = new PrivateFiles()
+  const finished = new AbortController()
+  async function refresh(): Promise<void> {
+    const { signal } = finished
+    while (await sleep(refreshInterval, true, { signal, ref: false }).catch(() => false)) {
+      try {
+        const latest = await current()
+        if (!signal.aborted) files.store('url', connectionString(latest, files))
+      } catch (error) {
+        warn(`cannot get a new database password, so the previous one stays in use: ${describe(error).message}`)
+      }
     }
   }
-  process.on('exit', remove)
+  process.on('exit', files.remove)
   try {
-    const parameters = Object.entries({ ...connection.parameters, ...tlsParameters(connection, store) })
-    await use(
-      parameters
-        .flatMap(([name, value]) => (value === undefined || value === null ? [] : [format(name, value)]))
-        .join(' '),
-    )
+    const text = connectionString(connection, files)
+    if (!connection.expires) return await use({ DATABASE_URL: text })
+    void refresh()
+    await use({ DATABASE_URL_FILE: files.store('url', text) }) // the daemon rereads it for each new connection
   } finally {
-    process.off('exit', remove)
-    remove()
+    finished.abort()
+    process.off('exit', files.remove)
+    files.remove()
   }
 }
 
-function format(name: string, value: unknown): string {
-  if (typeof value === 'function') throw cannotPassOn(name)
-  return `${name}='${String(value).replace(/['\\]/g, '\\$&')}'`
+/** A temporary directory that only this user can read. It is created with its first file. */
+class PrivateFiles {
+  private directory: string | undefined
+
+  /** Replaces a file atomically, and returns its path. */
+  store(name: string, content: string): string {
+    try {
+      this.directory ??= mkdtempSync(join(tmpdir(), 'jetbox-tls-'))
+      const path = join(this.directory, name)
+      writeFileSync(`${path}.new`, content, { mode: 0o600 })
+      renameSync(`${path}.new`, path)
+      return path
+    } catch (cause) {
+      const fix = 'set TMPDIR to a writable directory, or pass url to new Jetbox()'
+      throw new JetboxError(`cannot store the connection settings for the jetbox process: ${fix}`, { cause })
+    }
+  }
+
+  readonly remove = (): void => void (this.directory && rmSync(this.directory, { recursive: true, force: true }))
 }
 
-function tlsParameters(connection: Connection, store: (name: string, pem: unknown) => string): Record<string, unknown> {
-  if (!connection.tls) return {}
-  const { ca, cert, key, passphrase, rejectUnauthorized, ...others } = connection.tls
+function unsupportedSetting(connection: Connection): string | undefined {
+  const { ca, cert, key, passphrase: _, rejectUnauthorized: __, ...others } = connection.tls ?? {}
   const harmless: Record<string, unknown> = {
     require: true, // common with Sequelize, and ignored by Node
     minVersion: others.minVersion !== 'TLSv1.3',
     servername: others.servername === connection.parameters.host,
     checkServerIdentity: connection.anyHostName,
   }
-  const unknown = Object.keys(others).find(name => others[name] !== undefined && !harmless[name])
-  if (unknown) throw cannotPassOn(`ssl.${unknown}`)
-  const verifies = (rejectUnauthorized ?? process.env.NODE_TLS_REJECT_UNAUTHORIZED !== '0') !== false
+  const isPEM = (pem: unknown): boolean => [pem].flat().every(part => typeof part === 'string' || Buffer.isBuffer(part))
+  const option =
+    Object.keys(others).find(name => others[name] !== undefined && !harmless[name]) ??
+    Object.entries({ ca, cert, key }).find(([, pem]) => pem && !isPEM(pem))?.[0]
+  const computed = Object.entries(connection.parameters).find(([, value]) => typeof value === 'function')?.[0]
+  return connection.unsupported ?? computed ?? (option && `ssl.${option}`)
+}
+
+/** The modes that require TLS, from the weakest to the strictest. */
+const sslModes = ['require', 'verify-ca', 'verify-full']
+
+function sslMode({ tls, anyHostName }: Connection): string | undefined {
+  if (!tls) return undefined
+  const verifies = (tls.rejectUnauthorized ?? process.env.NODE_TLS_REJECT_UNAUTHORIZED !== '0') !== false
+  return !verifies ? 'require' : anyHostName ? 'verify-ca' : 'verify-full'
+}
+
+/** Returns DATABASE_URL in place of the pool's settings, unless it protects the connection less than they do. */
+function fallback(
+  setting: string,
+  connection: Connection,
+  env: NodeJS.ProcessEnv,
+  warn: (message: string) => void,
+): string {
+  const problem = `the jetbox process cannot inherit the setting "${setting}" from your pool`
+  const { DATABASE_URL: url, PGSSLMODE } = env
+  const needed = sslMode(connection)
+  const given = [...(url ?? '').matchAll(/(?:^|[?&\s])sslmode\s*=\s*'?([\w-]*)/g)].at(-1)?.[1] ?? PGSSLMODE
+  if (!url || sslModes.indexOf(given ?? '') < sslModes.indexOf(needed ?? '')) {
+    const alternative = `set DATABASE_URL${needed ? ` to a URL with sslmode=${needed}` : ''}`
+    throw new JetboxError(
+      `${problem}: pass url to new Jetbox(), with a connection string that is equally secure, or ${alternative}`,
+    )
+  }
+  warn(`using DATABASE_URL, because ${problem}: pass url to new Jetbox() to choose its connection yourself`)
+  return url
+}
+
+function connectionString(connection: Connection, files: PrivateFiles): string {
+  return Object.entries({ ...connection.parameters, ...tlsParameters(connection, files) })
+    .filter(([, value]) => value !== undefined && value !== null)
+    .map(([name, value]) => `${name}='${String(value).replace(/['\\]/g, '\\$&')}'`)
+    .join(' ')
+}
+
+function tlsParameters(connection: Connection, files: PrivateFiles): Record<string, unknown> {
+  if (!connection.tls) return {}
+  const { ca, cert, key, passphrase } = connection.tls
+  // An empty value overrides a PG* variable that the application's driver ignores.
+  const store = (name: string, pem: unknown): string => (pem ? files.store(name, [pem].flat().join('\n')) : '')
+  const sslmode = sslMode(connection)
   return {
-    sslmode: !verifies ? 'require' : connection.anyHostName ? 'verify-ca' : 'verify-full',
-    sslrootcert: store('ca', verifies && (ca || trustedByNode())),
+    sslmode,
+    sslrootcert: store('ca', sslmode !== 'require' && (ca || trustedByNode())),
     sslcert: store('cert', cert),
     sslkey: store('key', key),
     sslpassword: passphrase,

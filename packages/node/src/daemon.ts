@@ -1,15 +1,8 @@
 import { spawn } from 'node:child_process'
 import type { Readable } from 'node:stream'
+import type { Logger } from './logger.js'
 import { JetboxError } from './outcomes.js'
 import { resolve as resolveModule } from './resolve.cjs'
-
-/** `console` has these methods, and so do most logging libraries. */
-export interface Logger {
-  debug(message: string): void
-  info(message: string): void
-  warn(message: string): void
-  error(message: string): void
-}
 
 /** The name that the binary uses for itself when it suggests commands. */
 export const command = { JETBOX_COMMAND: 'npx jetbox' }

@@ -1,16 +1,9 @@
 import { causes, sqlState } from './errors.js'
 import { JetboxError } from './outcomes.js'
-import type { Source } from './source.js'
+import { fromPool, type Pool, type Source } from './source.js'
 
 /** A row of one of jetbox's queries, which cast every column to text. */
 export type Row = Record<string, string | null>
-
-/** The parts of a node-postgres pool that the worker uses. */
-export interface Pool {
-  options: { connectionString?: string | undefined; max?: number | undefined }
-  on(event: 'error', listener: (error: Error) => void): unknown
-  on(event: 'acquire', listener: (client: { on(event: 'error', listener: () => void): unknown }) => void): unknown
-}
 
 /** An adapter for a driver or ORM. Handlers receive a `Tx`, and jobs can be enqueued with any `Db`. */
 export interface Database<Tx extends Db, Db = Tx> {
@@ -28,7 +21,13 @@ export interface Database<Tx extends Db, Db = Tx> {
   describeSource?(): Promise<Source>
 }
 
+export async function sourceOf<Tx>(database: Database<Tx, unknown>): Promise<Source> {
+  return database.pool ? fromPool(database.pool) : (database.describeSource?.() ?? {})
+}
+
 const missingSchema = ['3F000', '42883']
+/** In the errors of jetbox's rules, this follows a sentence that already explains the rule. */
+const constraintName = / \(constraint "\w+"\)/
 
 /** Runs one of jetbox's statements, which needs the given role, and explains the errors that the caller can fix. */
 export async function query<Db>(
@@ -52,7 +51,11 @@ export async function query<Db>(
       error.message += ': check that the first argument is a transaction or client from your database library'
     }
     if (code === '42501') throw explained(`this call needs the role ${role}: run GRANT ${role} TO your database user`)
-    const invalidJob = code === '23514' && cause?.message.match(/job at index \d+.*/)
-    throw invalidJob ? explained(invalidJob[0]) : error
+    if (code !== '23514') throw error
+    for (const each of causes(error)) each.message = each.message.replace(constraintName, '')
+    const invalidJob = cause?.message.match(/job at index \d+.*/)
+    if (invalidJob) throw explained(invalidJob[0])
+    // Drizzle's error has the statement and its payload instead of the explanation.
+    throw cause && !String(error).includes(cause.message) ? explained(cause.message) : error
   }
 }

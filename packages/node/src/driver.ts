@@ -1,19 +1,29 @@
 // A driver describes a library. `adapter` adds the guarantees of `db.transaction` to it, and transaction.ts those of a job.
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Database, Row } from './database.js'
-import { sqlState } from './errors.js'
+import { describe, sqlState, warn } from './errors.js'
 import { JetboxError } from './outcomes.js'
+import { isLoaded } from './resolve.cjs'
 
 export interface Driver<Tx extends Db, Db = Tx> extends Database<Tx, Db> {
   /** Runs statements outside of any transaction. */
   root?: Db
+  /** The methods of which the library's clients and transactions have at least one. */
+  methods?: string[]
   /** Whether tx refuses statements after its transaction ends, which allows a rollback while a handler is running. */
   revokesTx?: boolean
   /** Whether `transaction` rejects if Postgres answers COMMIT with ROLLBACK. */
   confirmsCommit?: boolean
   /** Like `transaction`, but sends `first` together with BEGIN, and lets work send statements together with COMMIT. */
   pipelined?<Result>(first: string, work: Work<Tx, Result>): Promise<Result>
+  /** Like `transaction`, with the same guarantees, for a transaction that another library opens. See `openedBy`. */
+  adopt?<Result>(open: Open<Tx>, work: (tx: Tx) => Promise<Result>): Promise<Result>
+  /** Names a library for implicit transactions that the application uses, and that does not know about this driver's. */
+  bypassed?(): string | undefined
 }
+
+/** Runs work in a new transaction, and commits it unless work throws. */
+export type Open<Tx> = <Result>(work: (tx: Tx) => Promise<Result>) => Promise<Result>
 
 export type Work<Tx, Result> = (tx: Tx, first: Row[], commitWith?: (sql: string) => Promise<void>) => Promise<Result>
 
@@ -80,28 +90,64 @@ export async function confirmCommit<Tx>(driver: Driver<Tx, unknown>, xid: string
   if (!driver.confirmsCommit && (await statusOf(driver, xid)) === 'aborted') throw abortedError()
 }
 
+/**
+ * Reports whether a transaction has committed even though its library has thrown an error, as it does if a commit hook
+ * fails or the reply to COMMIT is lost. If Postgres cannot tell, the result is false, so that the error stands.
+ */
+export async function hasCommitted<Tx>(driver: Driver<Tx, unknown>, xid: string): Promise<boolean> {
+  for (let delay = 10; ; delay *= 2) {
+    const status = await statusOf(driver, xid).catch(() => 'unknown')
+    if (status !== 'in progress' || delay > 2000) return status === 'committed'
+    await sleep(delay)
+  }
+}
+
 // Unlike a query, SET takes no snapshot, so that the application can still choose an isolation level.
 const markSQL = `SET LOCAL jetbox.in_transaction = 'yes'`
 const checkSQL = `SELECT current_setting('jetbox.in_transaction', true) AS marked, pg_current_xact_id_if_assigned()::text AS xid`
 
+export const loadedImplicitLibrary = (): string | undefined => ['@nestjs-cls/transactional'].find(isLoaded)
+
 const driverKey = Symbol.for('jetbox.driver')
 
-/** Returns an adapter whose `transaction` resolves only if Postgres has committed. */
-export function adapter<Tx extends Db, Db>(driver: Driver<Tx, Db>): Database<Tx, Db> {
+/** Returns an adapter whose `transaction` resolves if Postgres has committed, and otherwise rejects. */
+export function adapter<Tx extends Db, Db>(given: Driver<Tx, Db>): Database<Tx, Db> {
+  const driver = { bypassed: loadedImplicitLibrary, ...given }
+
   async function transaction<Result>(work: (tx: Tx) => Promise<Result>): Promise<Result> {
-    const { result, xid } = await transact(driver, markSQL, async tx => {
-      const result = await work(tx)
-      const [row] = await driver.query(tx, checkSQL, []).catch(error => {
-        const code = sqlState(error)
-        throw code === failedTransaction ? abortedError() : code === noTransaction ? endedError() : error
+    const done: { result?: Result; xid?: string | null } = {}
+    try {
+      await transact(driver, markSQL, async tx => {
+        done.result = await work(tx)
+        const [row] = await driver.query(tx, checkSQL, []).catch(error => {
+          const code = sqlState(error)
+          throw code === failedTransaction ? abortedError() : code === noTransaction ? endedError() : error
+        })
+        if (row?.marked !== 'yes') throw endedError()
+        done.xid = row.xid
       })
-      if (row?.marked !== 'yes') throw endedError()
-      return { result, xid: row.xid }
-    })
-    if (xid) await confirmCommit(driver, xid)
-    return result
+    } catch (error) {
+      if (!done.xid || !(await hasCommitted(driver, done.xid))) throw error
+      warn(`a transaction has committed, but your database library then failed: ${describe(error).message}`)
+      return done.result as Result
+    }
+    if (done.xid && !driver.confirmsCommit) {
+      // The library has reported a commit, which stands unless Postgres contradicts it.
+      const status = await statusOf(driver, done.xid).catch(error => warn(describe(error).message))
+      if (status === 'aborted') throw abortedError()
+    }
+    return done.result as Result
   }
-  const { pool, query, describeSource } = driver
+
+  async function query(db: Db, sql: string, params: (string | null)[]): Promise<Row[]> {
+    if (driver.methods && !driver.methods.some(name => typeof Object(db)[name] === 'function')) {
+      const fix = "check that the first argument is a transaction or client from the adapter's database library"
+      throw new JetboxError(`jetbox has received something that cannot run its statement: ${fix}`)
+    }
+    return driver.query(db, sql, params)
+  }
+
+  const { pool, describeSource } = driver
   // The driver is attached to the method, so that the worker does not bypass a `transaction` that the user has wrapped.
   return { pool, query, describeSource, transaction: Object.assign(transaction, { [driverKey]: driver }) }
 }

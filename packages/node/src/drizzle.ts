@@ -1,8 +1,9 @@
 import { type SQL, sql } from 'drizzle-orm'
-import type { Database, Pool, Row } from './database.js'
+import type { Database, Row } from './database.js'
 import { adapter, type Driver } from './driver.js'
 import { borrowed, type ClientOrPool, isClient } from './guard.js'
 import { fromPostgresJs, guardPostgresJs, isPostgresJs } from './postgres-js.js'
+import type { Pool } from './source.js'
 
 /** A Drizzle database or transaction. */
 export interface Executor {
@@ -20,6 +21,7 @@ const config = { isolationLevel: 'read committed' } as const
 export function drizzle<Tx extends Executor>(db: Drizzle<Tx>): Database<Tx, Executor> {
   const driver: Driver<Tx, Executor> = {
     root: db,
+    methods: ['execute'],
     async query(executor, text, params) {
       const parts = text.split(/\$\d+/).map((part, i) => (i ? sql`${params[i - 1]}${sql.raw(part)}` : sql.raw(part)))
       const result = (await executor.execute(sql.join(parts))) as Row[] | { rows: Row[] }

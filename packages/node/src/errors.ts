@@ -60,7 +60,9 @@ function messageOf(value: unknown): string {
 
 const reported = new Set<string>()
 
+export const warn = (warning: string): void => process.emitWarning(warning, 'JetboxWarning')
+
 export function warnOnce(warning: string): void {
-  if (!reported.has(warning)) process.emitWarning(warning, 'JetboxWarning')
+  if (!reported.has(warning)) warn(warning)
   reported.add(warning)
 }

@@ -25,7 +25,7 @@ export class Guard {
   state: 'new' | 'open' | 'ended' = 'new'
 
   constructor(
-    private readonly real: Client,
+    readonly real: Client,
     private readonly onEnd?: () => void,
   ) {
     const query = this.query.bind(this)
@@ -66,7 +66,7 @@ const busy = new WeakSet<Client>()
 /** Calls `transaction` with a guarded client, and resolves only if it has committed. It leaves no transaction open. */
 export async function guarded<Result>(
   client: Client,
-  transaction: (client: Client) => Promise<Result>,
+  transaction: (client: Client, guard: Guard) => Promise<Result>,
 ): Promise<Result> {
   if (busy.has(client)) throw new JetboxError(sharedClient)
   const guard = new Guard(client)
@@ -74,7 +74,7 @@ export async function guarded<Result>(
   busy.add(client)
   client.on('error', survive)
   try {
-    const result = await transaction(guard.client)
+    const result = await transaction(guard.client, guard)
     if (guard.outcome === 'COMMIT') return result
     throw new JetboxError('the transaction was rolled back: await every nested transaction, and do not end tx yourself')
   } finally {

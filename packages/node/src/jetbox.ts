@@ -1,38 +1,16 @@
-import type { Config } from './config.js'
-import type { Logger } from './daemon.js'
-import { type Database, query } from './database.js'
-import { type Definition, Job, type JobContext, type JobOptions, type Rule, type TransactionContext } from './job.js'
+import { query } from './database.js'
+import { type DeclaredJob, Job } from './job.js'
 import { migrate, work } from './launch.js'
+import { toLogger } from './logger.js'
 import type { Middleware } from './middleware.js'
-import { checkOptions, jobOptions } from './options.js'
+import { checkJetboxOptions, checkJobOptions, checkOptions, jobOptions } from './options.js'
 import { type Declined, JetboxError } from './outcomes.js'
-import { type PreparedJob, Producer } from './producer.js'
+import { Producer } from './producer.js'
 import type { Schema } from './schema.js'
+import type { ConstructorOptions } from './settings.js'
 import { type JobStatus, status, type WaitOptions, waitFor } from './status.js'
 import { type EnqueuedJob, TestRunner } from './testing.js'
-
-export type { Logger }
-
-export interface JetboxOptions<Tx extends Db, Db> {
-  /** An adapter, for example from jetbox/pg or jetbox/prisma. */
-  db: Database<Tx, Db>
-  /** The daemon's connection to Postgres. By default, it connects as the pool does. */
-  url?: string
-  /** Concurrent jobs in this process, in total or by queue. By default, the queues share the pool's size minus two. */
-  concurrency?: number | Record<string, number>
-  /** Rules that several kinds of job share. The group `order` has all jobs whose names start with `order.`. */
-  groups?: Record<string, Rule>
-  /** The address of the dashboard, health checks and metrics, such as '127.0.0.1:8080'. The default is a free port. */
-  dashboard?: string
-  /** Receives the daemon's log. The default is `console`. */
-  logger?: Logger
-  /** Called with the error of each failed attempt. */
-  onError?(error: unknown, job: JobContext): unknown
-  /** Further settings, in the format of jetbox.yaml. */
-  config?: Config
-  /** Further environment variables for the daemon. */
-  env?: Record<string, string>
-}
+import type { Definition, JobContext, JobOptions, PreparedJob, TransactionContext } from './types.js'
 
 type Handler<Payload, Context, Result, Refusal> = (
   payload: Payload,
@@ -43,20 +21,45 @@ type Arguments<Payload, Context, Result, Refusal> =
   | [handler: Handler<Payload, Context, Result, Refusal>]
   | [options: JobOptions<Result, Refusal>, handler: Handler<Payload, Context, Result, Refusal>]
 
+/** The next steps depend on the handler's result, so they are defined together with the handler. */
+type DeclareOptions = Omit<JobOptions, 'next' | 'onDeclined'>
+
 /** An application's jobs. Creating it and defining jobs does no I/O, so web processes can import it. */
 export class Jetbox<Tx extends Db, Db = Tx> {
+  private readonly declared = new Set<string>()
   private readonly jobs = new Map<string, Definition<Tx>>()
   private readonly middleware: Middleware<Tx>[] = []
   private readonly producer: Producer<Db>
   private readonly tests: TestRunner<Tx, Db>
   private worker: { stopping: AbortController; exited: Promise<void> } | undefined
 
-  constructor(private readonly options: JetboxOptions<Tx, Db>) {
+  constructor(private readonly options: ConstructorOptions<Tx, Db>) {
+    checkJetboxOptions(options)
     this.producer = new Producer(options.db, this.middleware)
     this.tests = new TestRunner(options.db, this.jobs, this.middleware)
   }
 
   /** Like the other overload, with a schema that validates in `enqueue` and parses the payload for the handler. */
+  declare<Input, Payload>(
+    name: string,
+    options: DeclareOptions & { schema: Schema<Input, Payload> },
+  ): DeclaredJob<Input, Db, Payload>
+  /** Declares a job that can be enqueued. The worker defines its handler by passing it to `job` or `transactional`. */
+  declare<Payload>(name: string, options?: DeclareOptions): DeclaredJob<Payload, Db>
+  declare(name: string, options: DeclareOptions = {}): Job<unknown, Db> {
+    const subject = subjectOf(name)
+    if (this.declared.has(name) || this.jobs.has(subject)) throw definedTwice(name)
+    checkOptions(`job ${name}`, options, jobOptions)
+    this.declared.add(name)
+    return new Job({ name, subject, options: options as Definition<Tx>['options'] }, this.producer)
+  }
+
+  /** Like the other overloads, for a job that `declare` has returned. */
+  job<Input, Payload, Result, Refusal = never>(
+    declared: DeclaredJob<Input, Db, Payload>,
+    ...args: Arguments<Payload, JobContext, Result, Refusal>
+  ): Job<Input, Db>
+  /** Like the other overloads, with a schema that validates in `enqueue` and parses the payload for the handler. */
   job<Input, Payload, Result, Refusal = never>(
     name: string,
     options: JobOptions<Result, Refusal> & { schema: Schema<Input, Payload> },
@@ -67,11 +70,16 @@ export class Jetbox<Tx extends Db, Db = Tx> {
     name: string,
     ...args: Arguments<Payload, JobContext, Result, Refusal>
   ): Job<Payload, Db>
-  job(name: string, ...args: unknown[]): Job<unknown, Db> {
+  job(name: string | Job<unknown, Db>, ...args: unknown[]): Job<unknown, Db> {
     return this.define(name, false, args)
   }
 
-  /** Like the other overload, with a schema that validates in `enqueue` and parses the payload for the handler. */
+  /** Like the other overloads, for a job that `declare` has returned. */
+  transactional<Input, Payload, Result, Refusal = never>(
+    declared: DeclaredJob<Input, Db, Payload>,
+    ...args: Arguments<Payload, TransactionContext<Tx>, Result, Refusal>
+  ): Job<Input, Db>
+  /** Like the other overloads, with a schema that validates in `enqueue` and parses the payload for the handler. */
   transactional<Input, Payload, Result, Refusal = never>(
     name: string,
     options: JobOptions<Result, Refusal> & { schema: Schema<Input, Payload> },
@@ -82,20 +90,20 @@ export class Jetbox<Tx extends Db, Db = Tx> {
     name: string,
     ...args: Arguments<Payload, TransactionContext<Tx>, Result, Refusal>
   ): Job<Payload, Db>
-  transactional(name: string, ...args: unknown[]): Job<unknown, Db> {
+  transactional(name: string | Job<unknown, Db>, ...args: unknown[]): Job<unknown, Db> {
     return this.define(name, true, args)
   }
 
-  private define<Payload>(name: string, transactional: boolean, args: unknown[]): Job<Payload, Db> {
-    const subject = `jobs.${name}`
-    if (!/^[\w-]+(\.[\w-]+)*$/.test(name)) {
-      throw new JetboxError(`"${name}" is not a valid job name: use letters, digits, dashes, underscores and dots`)
-    }
-    if (this.jobs.has(subject)) throw new JetboxError(`the job ${name} is defined twice: rename one of them`)
+  private define(job: string | Job<unknown, Db>, transactional: boolean, args: unknown[]): Job<unknown, Db> {
+    const declared = typeof job === 'object' ? job.prepare(null).kind : undefined
+    const name = declared?.name ?? (job as string)
+    const subject = subjectOf(name)
+    if (this.jobs.has(subject) || (!declared && this.declared.has(name))) throw definedTwice(name)
     if (this.worker) throw new JetboxError(`the job ${name} was defined after run() was called: define it earlier`)
-    const [options, handler] = args.length === 1 ? [{}, ...args] : args
+    const [given, handler] = args.length === 1 ? [{}, ...args] : args
+    const options = declared ? { ...declared.options, ...(given as object) } : given
     const definition = { name, subject, transactional, options, handler } as Definition<Tx>
-    checkOptions(name, definition.options, jobOptions)
+    checkJobOptions(name, definition.options)
     this.jobs.set(subject, definition)
     return new Job(definition, this.producer)
   }
@@ -117,6 +125,7 @@ export class Jetbox<Tx extends Db, Db = Tx> {
 
   /** Returns a job's status once it ends, with any outcome, or rejects with a TimeoutError. Commit the job first. */
   waitFor<Result = unknown>(db: Db, id: string, options: WaitOptions): Promise<JobStatus<Result>> {
+    checkOptions('waitFor', options, ['timeout', 'signal'])
     return waitFor(current => this.status<Result>(db, current), id, options)
   }
 
@@ -154,6 +163,12 @@ export class Jetbox<Tx extends Db, Db = Tx> {
    */
   async run(): Promise<void> {
     if (this.worker) throw new JetboxError('run() has already been called: to run more jobs at once, set concurrency')
+    for (const name of [...this.declared].filter(name => !this.jobs.has(subjectOf(name)))) {
+      const fix = 'import the module that passes it to job() or transactional()'
+      toLogger(this.options.logger).warn(
+        `jetbox: the job ${name} is declared, but this worker has no handler for it: ${fix}`,
+      )
+    }
     const stopping = new AbortController()
     const exited = work(this.options, this.jobs, this.middleware, stopping).finally(() => {
       this.worker = undefined
@@ -177,7 +192,15 @@ export class Jetbox<Tx extends Db, Db = Tx> {
    * For tests: uses tx to run the jobs that it has enqueued, including their follow-up jobs, and returns them.
    * Scheduled jobs run if they are due by `until`. If a handler throws, so does this method.
    */
-  runEnqueued(tx: Tx, { until }: { until?: Date } = {}): Promise<EnqueuedJob[]> {
-    return this.tests.runEnqueued(tx, until)
+  runEnqueued(tx: Tx, options: { until?: Date } = {}): Promise<EnqueuedJob[]> {
+    checkOptions('runEnqueued', options, ['until'])
+    return this.tests.runEnqueued(tx, options.until)
   }
 }
+
+function subjectOf(name: string): string {
+  if (/^[\w-]+(\.[\w-]+)*$/.test(name)) return `jobs.${name}`
+  throw new JetboxError(`"${name}" is not a valid job name: use letters, digits, dashes, underscores and dots`)
+}
+
+const definedTwice = (name: string): Error => new JetboxError(`the job ${name} is defined twice: rename one of them`)

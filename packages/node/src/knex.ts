@@ -2,12 +2,13 @@ import type { Knex } from 'knex'
 import type { Database } from './database.js'
 import { adapter } from './driver.js'
 import { guarded } from './guard.js'
-import { fromClient, opaque } from './source.js'
+import { type ClientOptions, fromClient, fromProvider, opaque } from './source.js'
 
 /** The adapter for Knex. Handlers receive a Knex transaction. */
 export function knex(db: Knex): Database<Knex.Transaction, Knex> {
   return adapter<Knex.Transaction, Knex>({
     root: db,
+    methods: ['raw'],
     revokesTx: true,
     confirmsCommit: true,
     query: async (executor, sql, params) => (await executor.raw(sql.replace(/\$\d+/g, '?'), params)).rows,
@@ -23,8 +24,13 @@ export function knex(db: Knex): Database<Knex.Transaction, Knex> {
     },
     async describeSource() {
       const { config, connectionSettings, driver, pool } = db.client
-      if (!config.connection || typeof config.connection === 'function') return opaque('connection', pool?.max)
-      return fromClient(driver.Client, connectionSettings, pool?.max)
+      if (!config.connection) return opaque('connection', pool?.max)
+      if (typeof config.connection !== 'function') return fromClient(driver.Client, connectionSettings, pool?.max)
+      let settings: (ClientOptions & { expirationChecker?(): boolean }) | undefined
+      return fromProvider(driver.Client, pool?.max, async () => {
+        if (!settings || settings.expirationChecker?.()) settings = await config.connection()
+        return settings as ClientOptions
+      })
     },
   })
 }

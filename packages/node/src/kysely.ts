@@ -1,6 +1,7 @@
 import { CompiledQuery, type Kysely, type Transaction } from 'kysely'
-import type { Database, Pool, Row } from './database.js'
+import type { Database, Row } from './database.js'
 import { adapter, endedError } from './driver.js'
+import type { Pool } from './source.js'
 
 /** The adapter for Kysely. Pass the dialect's pool too, because Kysely does not expose it. */
 export function kysely<Schema>(db: Kysely<Schema>, pool?: Pool): Database<Transaction<Schema>, Kysely<Schema>> {
@@ -35,6 +36,7 @@ export function kysely<Schema>(db: Kysely<Schema>, pool?: Pool): Database<Transa
   return adapter<Transaction<Schema>, Kysely<Schema>>({
     pool,
     root: db,
+    methods: ['withoutPlugins'],
     revokesTx: true,
     query,
     transaction: work =>

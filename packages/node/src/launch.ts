@@ -1,42 +1,51 @@
 // Starts the daemon with the application's settings.
 import { configure, divide, withOptionNames } from './config.js'
-import { withConnectionString } from './connection.js'
+import { type Address, withAddress } from './connection.js'
 import { start } from './daemon.js'
+import { sourceOf } from './database.js'
 import { driverOf } from './driver.js'
-import type { JetboxOptions } from './jetbox.js'
-import type { Definition } from './job.js'
+import { toLogger } from './logger.js'
 import type { Middleware } from './middleware.js'
+import { checkOptions } from './options.js'
 import { JetboxError } from './outcomes.js'
-import { type Source, sourceOf, surviveDisconnects } from './source.js'
-import { inspect } from './startup.js'
+import type { ConstructorOptions } from './settings.js'
+import { type Source, surviveDisconnects } from './source.js'
+import { advise, inspect } from './startup.js'
+import type { Definition } from './types.js'
 import { Worker } from './worker.js'
 
-export async function migrate<Tx>(options: JetboxOptions<Tx, unknown>): Promise<void> {
-  const { db, logger = console } = options
+export async function migrate<Tx>(options: ConstructorOptions<Tx, unknown>): Promise<void> {
+  const logger = toLogger(options.logger)
   await withEnvironment(
     options,
-    await sourceOf(db),
+    await sourceOf(options.db),
     env => start(['migrate', 'up'], env, logger, line => logger.info(line)).exited,
   )
 }
 
 /** Runs a worker until a signal or the caller aborts `stopping`. */
 export async function work<Tx>(
-  options: JetboxOptions<Tx, unknown>,
+  options: ConstructorOptions<Tx, unknown>,
   jobs: Map<string, Definition<Tx>>,
   middleware: Middleware<Tx>[],
   stopping: AbortController,
 ): Promise<void> {
-  const { db, groups = {}, logger = console, onError = () => {} } = options
+  const { db, groups = {}, onError = () => {} } = options
+  const logger = toLogger(options.logger)
   const removeListeners = stopOnSignals(() => stopping.abort())
   try {
     const [driver, source, definitions] = [driverOf(db), await sourceOf(db), [...jobs.values()]]
     if (source.pool) surviveDisconnects(source.pool, message => logger.warn(`jetbox: ${message}`))
-    const selection = (options.env?.JETBOX_QUEUES ?? process.env.JETBOX_QUEUES)?.match(/[^\s,]+/g) ?? []
+    const selection: string[] = (options.env?.JETBOX_QUEUES ?? process.env.JETBOX_QUEUES)?.match(/[^\s,]+/g) ?? []
     const calls = divide(definitions, options.concurrency, source.size ?? 10, selection)
     const config = configure(definitions, groups, calls, options.config)
     const queues = new Set(definitions.map(job => job.options.queue ?? 'default'))
     const slots = [...queues].reduce((sum, queue) => sum + (calls[queue] ?? 0), 0)
+    const selected = definitions.filter(
+      job => selection.length === 0 || selection.includes(job.options.queue ?? 'default'),
+    )
+    for (const advice of advise(driver, source, selected, calls)) logger.warn(`jetbox: ${advice}`)
+    if (typeof options.concurrency === 'object') checkOptions('concurrency', options.concurrency, Object.keys(calls))
 
     await withEnvironment(options, source, async env => {
       const database = await inspect(driver, slots > 1 && definitions.some(job => job.transactional), logger)
@@ -70,21 +79,29 @@ function stopOnSignals(stop: () => void): () => void {
 
 /** Calls `use` with the variables that the daemon needs in addition to those of this process. */
 function withEnvironment<Tx>(
-  { url, dashboard, env, logger = console }: JetboxOptions<Tx, unknown>,
+  { url, dashboard, env, logger: given }: ConstructorOptions<Tx, unknown>,
   source: Source,
   use: (env: NodeJS.ProcessEnv) => Promise<void>,
 ): Promise<void> {
-  const connect = (text: string | undefined): Promise<void> =>
-    use({ DATABASE_URL: text, DATABASE_URL_FILE: undefined, HTTP_ADDR: dashboard, ...env })
-  if (url || env?.DATABASE_URL || env?.DATABASE_URL_FILE) return connect(url)
-  if (source.connection) return withConnectionString(source.connection(), connect)
+  const logger = toLogger(given)
+  const connect = (address: Address): Promise<void> =>
+    use({ DATABASE_URL: undefined, DATABASE_URL_FILE: undefined, ...address, HTTP_ADDR: dashboard, ...env })
+  if (url || env?.DATABASE_URL || env?.DATABASE_URL_FILE) return connect({ DATABASE_URL: url })
+  if (source.connection) {
+    return withAddress(
+      source.connection,
+      { ...process.env, ...env },
+      message => logger.warn(`jetbox: ${message}`),
+      connect,
+    )
+  }
   const known = source.pool?.options.connectionString
-  if (known) return connect(known)
+  if (known) return connect({ DATABASE_URL: known })
   if (!process.env.DATABASE_URL) {
     throw new JetboxError('jetbox needs the URL of the database: pass url to new Jetbox(), or set DATABASE_URL')
   }
   logger.warn(
     'jetbox: using DATABASE_URL, because the adapter has no pool whose address and TLS settings jetbox can read: give it the pool, or pass url to new Jetbox()',
   )
-  return connect(process.env.DATABASE_URL)
+  return connect({ DATABASE_URL: process.env.DATABASE_URL })
 }

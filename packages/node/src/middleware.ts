@@ -1,5 +1,5 @@
-import type { JobContext } from './job.js'
 import { JetboxError } from './outcomes.js'
+import type { JobContext } from './types.js'
 
 /** A job that is about to be enqueued. */
 export interface OutgoingJob {

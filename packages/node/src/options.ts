@@ -1,7 +1,10 @@
 // JavaScript callers have no type checker, and may pass the options of another job queue.
 import { warnOnce } from './errors.js'
-import type { Definition, EnqueueOptions } from './job.js'
+import type { ConstructorOptions } from './settings.js'
+import type { Definition, EnqueueOptions, Rule, ScheduleOptions } from './types.js'
 
+const ruleOptions: (keyof Rule)[] = ['ordered', 'skipDead', 'fair', 'limit']
+const limitOptions: (keyof NonNullable<Rule['limit']>)[] = ['atOnce', 'atOncePerKey', 'perSecond', 'perSecondPerKey']
 export const jobOptions: (keyof Definition<never>['options'])[] = [
   'queue',
   'cron',
@@ -15,25 +18,51 @@ export const jobOptions: (keyof Definition<never>['options'])[] = [
   'onDeclined',
   'onDead',
   'schema',
-  'ordered',
-  'skipDead',
-  'fair',
-  'limit',
+  ...ruleOptions,
 ]
+const jetboxOptions: (keyof ConstructorOptions<never, never>)[] = [
+  'db',
+  'url',
+  'concurrency',
+  'groups',
+  'dashboard',
+  'logger',
+  'onError',
+  'config',
+  'env',
+]
+export const afterOptions: (keyof EnqueueOptions & keyof ScheduleOptions)[] = ['key', 'headers']
 export const enqueueOptions: (keyof EnqueueOptions)[] = [
+  'onceKey',
   'id',
-  'key',
   'runAt',
   'uniqueKey',
   'wait',
   'longestWait',
-  'headers',
+  ...afterOptions,
 ]
+export const scheduleOptions: (keyof ScheduleOptions)[] = ['name', 'cron', 'timeZone', 'overlap', ...afterOptions]
 
 /** Warns once about each unknown option. An error would break programs that pass extra properties on purpose. */
-export function checkOptions(job: string, options: object, known: string[]): void {
+export function checkOptions(owner: string, options: object | undefined, known: string[]): void {
   for (const name in options) {
-    if (known.includes(name)) continue
-    warnOnce(`job ${job}: the unknown option ${name} is ignored: use one of ${known.join(', ')}`)
+    if (known.includes(name) || Reflect.get(options, name) === undefined) continue
+    warnOnce(`${owner}: the unknown option ${name} is ignored: use one of ${known.join(', ')}`)
+  }
+}
+
+export function checkJobOptions(name: string, options: Definition<never>['options']): void {
+  checkOptions(`job ${name}`, options, jobOptions)
+  checkOptions(`the limit of job ${name}`, options?.limit, limitOptions)
+  if (options?.timeZone && options.cron === undefined) {
+    warnOnce(`job ${name}: the option timeZone is ignored without cron: add cron, or pass timeZone to schedule()`)
+  }
+}
+
+export function checkJetboxOptions<Tx>(options: ConstructorOptions<Tx, unknown>): void {
+  checkOptions('new Jetbox()', options, jetboxOptions)
+  for (const [name, rule] of Object.entries(options.groups ?? {})) {
+    checkOptions(`group ${name}`, rule, ruleOptions)
+    checkOptions(`the limit of group ${name}`, rule.limit, limitOptions)
   }
 }

@@ -20,6 +20,7 @@ export function postgres(pool: Pool): Database<PoolClient, ClientBase | Pool> {
   return adapter<PoolClient, ClientBase | Pool>({
     pool,
     root: pool,
+    methods: ['query'],
     revokesTx: true,
     confirmsCommit: true,
     query: async (db, sql, params) => (await db.query(sql, params)).rows,

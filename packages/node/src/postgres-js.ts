@@ -2,7 +2,6 @@
 // statements of the old transaction to it, including the final COMMIT or ROLLBACK.
 import { basename, dirname } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { cannotPassOn } from './connection.js'
 import { endedError } from './driver.js'
 import type { Source } from './source.js'
 
@@ -100,15 +99,14 @@ export function fromPostgresJs({ options }: PostgresJs): Source {
   const { host, port, path, ssl, user, pass, database, connection } = options
   return {
     size: Number(options.max),
-    connection() {
-      if (options.socket) throw cannotPassOn('socket')
+    async connection() {
       const optional = !ssl || ssl === 'prefer' || ssl === 'disable'
       const unverified = ssl === 'require' || ssl === 'allow'
       return {
         parameters: {
           host: path ? dirname(path) : host.join(),
           port: path ? basename(path).replace('.s.PGSQL.', '') : port.join(),
-          ...{ user, password: pass, dbname: database },
+          ...{ user, password: typeof pass === 'function' ? await pass() : pass, dbname: database },
           ...{ options: connection.options, role: connection.role, search_path: connection.search_path },
           target_session_attrs: options.target_session_attrs,
           channel_binding: options.channel_binding,
@@ -116,6 +114,8 @@ export function fromPostgresJs({ options }: PostgresJs): Source {
           sslnegotiation: options.sslnegotiation,
           sslmode: 'prefer',
         },
+        expires: typeof pass === 'function',
+        unsupported: options.socket ? 'socket' : undefined,
         tls: optional ? undefined : typeof ssl === 'object' ? ssl : unverified ? { rejectUnauthorized: false } : {},
       }
     },

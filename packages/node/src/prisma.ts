@@ -1,6 +1,6 @@
-import type { Database, Pool, Row } from './database.js'
+import type { Database, Row } from './database.js'
 import { adapter, endedError } from './driver.js'
-import { fromPool, opaque } from './source.js'
+import { fromPool, opaque, type Pool } from './source.js'
 
 /** A Prisma client, or the client of an interactive transaction. */
 export interface Executor {
@@ -50,12 +50,16 @@ function transaction<Tx, Result>(client: Prisma<Tx>, work: (tx: Tx) => Promise<R
 export function prisma<Tx extends Executor>(client: Prisma<Tx>): Database<Tx, Executor> {
   return adapter<Tx, Executor>({
     root: client,
+    methods: ['$queryRawUnsafe'],
     revokesTx: true,
     query: async (executor, sql, params) => (await executor.$queryRawUnsafe(sql, ...params)) as Row[],
     transaction: work => transaction(client, work),
     async describeSource() {
       const factory = (client as Internals)._engineConfig?.adapter
-      if (factory?.adapterName !== '@prisma/adapter-pg') return opaque('datasource')
+      if (factory?.adapterName !== '@prisma/adapter-pg') {
+        // With this parameter Prisma verifies the server, whatever sslmode says.
+        return opaque('datasource', undefined, process.env.DATABASE_URL?.includes('sslaccept=strict') ? {} : undefined)
+      }
       return fromPool((await factory.connect()).underlyingDriver()) // this opens no connection
     },
   })

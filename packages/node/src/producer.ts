@@ -1,21 +1,15 @@
 // Every way of creating jobs checks their payloads, passes through the middleware, and then runs one statement.
 import { randomUUID } from 'node:crypto'
 import { types } from 'node:util'
-import { type Database, query } from './database.js'
+import { type Database, query, type Row } from './database.js'
 import { milliseconds } from './duration.js'
-import { describe } from './errors.js'
-import type { EnqueueOptions, ScheduleOptions } from './job.js'
+import { describe, warn, warnOnce } from './errors.js'
 import { type Middleware, type OutgoingJob, surround } from './middleware.js'
-import { checkOptions, enqueueOptions } from './options.js'
+import { afterOptions, checkOptions, enqueueOptions, scheduleOptions } from './options.js'
 import { JetboxError } from './outcomes.js'
-import { parse, type Schema } from './schema.js'
-
-/** A job for `enqueueMany`, as returned by `Job.prepare`. */
-export interface PreparedJob {
-  readonly kind: { name: string; subject: string; options: { schema?: Schema } }
-  readonly payload: unknown
-  readonly options: EnqueueOptions
-}
+import { parse } from './schema.js'
+import { nameOf } from './status.js'
+import type { PreparedJob, ScheduleOptions } from './types.js'
 
 /** A job in the format of jetbox.enqueue_many. */
 interface Encoded extends Record<string, unknown> {
@@ -51,8 +45,12 @@ export const toJSON = (value: unknown): string => JSON.stringify(value) ?? 'null
 export const enqueueSQL = `SELECT array_to_string(ARRAY (SELECT jetbox.enqueue_many($1::text::json)), ',') AS ids`
 const commonArguments = 'subject => $1::text, payload => $2::text::json, key => $3::text, headers => $4::text::json'
 const afterSQL = `SELECT jetbox.after(${commonArguments}, message_ids => string_to_array($5::text, ',')::uuid[])::text AS ids`
-const everySQL = `SELECT NULL::text AS ids
-  FROM jetbox.every(${commonArguments}, name => $5::text, cron => $6::text, time_zone => $7::text, overlap => $8::text)`
+// The subquery does not see the change, so it returns the subject that the schedule had before.
+const everySQL = `SELECT (SELECT r.subject FROM jetbox.repeat r WHERE r.name = s.name) AS former
+  FROM (SELECT $1::text AS subject, $2::text::json AS payload, $3::text AS key, $4::text::json AS headers, $5::text AS name) s,
+  jetbox.every(s.name, $6::text, s.subject, s.payload, $7::text, s.key, s.headers, $8::text)`
+
+const slowSeconds = 5
 
 /** Otherwise all runs of a schedule would join the trace of the request that created it. */
 function withoutTrace(job: Encoded): Encoded {
@@ -68,37 +66,62 @@ const commonParams = ({ subject, payload_text, key, headers }: Encoded): (string
   headers ? toJSON(headers) : null,
 ]
 
+const idsOf = (row: Row | undefined): string[] => row?.ids?.split(',') ?? []
+
 export class Producer<Db> {
   constructor(
-    private readonly database: Pick<Database<Db>, 'query'>,
+    private readonly database: Pick<Database<Db>, 'query' | 'pool'>,
     private readonly middleware: Pick<Middleware, 'enqueue'>[],
   ) {}
 
   async enqueue(tx: Db, jobs: readonly PreparedJob[]): Promise<string[]> {
-    for (const { kind, options } of jobs) checkOptions(kind.name, options, enqueueOptions)
-    return jobs.length === 0 ? [] : this.send(tx, jobs, enqueueSQL, encoded => [toJSON(encoded)])
+    for (const { kind, options } of jobs) checkOptions(`job ${kind.name}`, options, enqueueOptions)
+    if (jobs.length === 0) return []
+    return this.send(jobs, encoded => this.run(tx, enqueueSQL, [toJSON(encoded)]).then(idsOf))
   }
 
   async after(tx: Db, ids: readonly string[], job: PreparedJob): Promise<string[]> {
+    checkOptions(`enqueueAfter of job ${job.kind.name}`, job.options, afterOptions)
     const added = { batch: finishedBatch(randomUUID(), ids.length) }
-    return this.send(tx, [job], afterSQL, encoded => [...encoded.flatMap(commonParams), ids.join()], added)
+    return this.send(
+      [job],
+      encoded => this.run(tx, afterSQL, [...encoded.flatMap(commonParams), ids.join()]).then(idsOf),
+      added,
+    )
   }
 
-  async every(
-    tx: Db,
-    job: PreparedJob,
-    { name, cron, timeZone = 'UTC', overlap = 'skip' }: ScheduleOptions,
-  ): Promise<void> {
-    const options = [name, cron, timeZone, overlap]
-    await this.send(tx, [job], everySQL, encoded => [...encoded.map(withoutTrace).flatMap(commonParams), ...options])
+  async every(tx: Db, job: PreparedJob, options: ScheduleOptions): Promise<void> {
+    const { name, cron, timeZone = 'UTC', overlap = 'skip' } = options
+    checkOptions(`schedule of job ${job.kind.name}`, options, scheduleOptions)
+    await this.send([job], async encoded => {
+      const params = [...encoded.map(withoutTrace).flatMap(commonParams), name, cron, timeZone, overlap]
+      const former = (await this.run(tx, everySQL, params))?.former
+      if (former && former !== job.kind.subject) {
+        const fix = 'all kinds of job share the names of schedules, so use two names to keep both'
+        warn(`the schedule ${name} of job ${nameOf(former)} was replaced by one of job ${job.kind.name}: ${fix}`)
+      }
+      return []
+    })
+  }
+
+  /** Transactions that each wait for a second connection can exhaust the pool, and then wait forever. */
+  private async run(tx: Db, sql: string, params: (string | null)[]): Promise<Row | undefined> {
+    const timer = setTimeout(() => {
+      if (Reflect.get(this.database.pool ?? {}, 'waitingCount') === 0) return // the statement has a connection
+      const fix = 'inside a transaction, pass that transaction instead of the pool or the client'
+      warnOnce(`enqueue has been waiting for ${slowSeconds} seconds, probably for a connection from the pool: ${fix}`)
+    }, slowSeconds * 1000)
+    try {
+      return (await query(this.database, tx, sql, params))[0]
+    } finally {
+      clearTimeout(timer)
+    }
   }
 
   /** `added` has the properties that jetbox will add to the payload, and that a schema may require. */
   private async send(
-    tx: Db,
     jobs: readonly PreparedJob[],
-    sql: string,
-    params: (encoded: Encoded[]) => (string | null)[],
+    statement: (encoded: Encoded[]) => Promise<string[]>,
     added?: object,
   ): Promise<string[]> {
     const checks: unknown[] = []
@@ -123,8 +146,7 @@ export class Producer<Db> {
       for (const { encoded, outgoing } of entries) {
         if (Object.keys(outgoing.headers).length > 0) encoded.headers = outgoing.headers
       }
-      const [row] = await query(this.database, tx, sql, params(entries.map(entry => entry.encoded)))
-      return row?.ids?.split(',') ?? []
+      return statement(entries.map(entry => entry.encoded))
     })
   }
 }
@@ -134,12 +156,15 @@ const text = (value: unknown): string | undefined => (value === undefined || val
 
 function encode({ kind, payload, options }: PreparedJob, label: string): Encoded {
   if (options.runAt && !options.runAt.toISOString) throw new JetboxError(`${label}: runAt must be a Date`)
+  // String() would give all objects the same key, and only one of their jobs would run.
+  if (text(options.onceKey) === String({})) throw new JetboxError(`${label}: onceKey must be a string`)
   try {
     return {
       subject: kind.subject,
       payload_text: toJSON(payload),
       key: text(options.key),
       message_id: options.id,
+      once_key: text(options.onceKey),
       unique_key: text(options.uniqueKey),
       wait: interval(options.wait),
       longest_wait: interval(options.longestWait),

@@ -1,14 +1,20 @@
 // How an application that uses node-postgres, directly or through an ORM, connects to its database.
-import { type Connection, cannotPassOn } from './connection.js'
-import type { Database, Pool } from './database.js'
+import type { Connection } from './connection.js'
+
+/** The parts of a node-postgres pool that the worker uses. */
+export interface Pool {
+  options: { connectionString?: string | undefined; max?: number | undefined }
+  on(event: 'error', listener: (error: Error) => void): unknown
+  on(event: 'acquire', listener: (client: { on(event: 'error', listener: () => void): unknown }) => void): unknown
+}
 
 /** What jetbox knows about the application's connections. */
 export interface Source {
   /** The largest number of connections. */
   size?: number | undefined
   pool?: Pool
-  /** Returns the settings for the daemon, or throws if it cannot use them. */
-  connection?(): Connection
+  /** Returns the current settings for the daemon. */
+  connection?(): Promise<Connection>
   /** Runs a statement on a new connection, which works even if the pool is exhausted. */
   queryBesidePool?(sql: string, params: string[]): Promise<void>
 }
@@ -33,17 +39,30 @@ export type ClientClass = new (options: object) => ConfiguredClient
 const forTheDaemon =
   /^(pool_(max|min|health|ping)_\w+|\w+_cache_capacity|default_query_exec_mode|target_session_attrs|connect_timeout|channel_binding|require_auth)$/
 
-export function fromClient(Client: ClientClass, options: ClientOptions, size: number | undefined): Source {
+export function fromClient(
+  Client: ClientClass,
+  options: ClientOptions,
+  size: number | undefined,
+): Required<Omit<Source, 'pool' | 'size'>> & Source {
   return {
     size,
-    connection() {
-      if (options.stream) throw cannotPassOn('stream')
-      const { host, port, user, password, database, ssl, ...other } = new Client(options).connectionParameters
+    async connection() {
+      const { connectionParameters } = new Client(options)
+      const { host, port, user, password, database, ssl, ...other } = connectionParameters
       const url = new URLSearchParams(options.connectionString?.split('?')[1])
+      const expires = typeof password === 'function'
       return {
+        expires,
+        unsupported: options.stream ? 'stream' : undefined,
         parameters: {
           ...Object.fromEntries([...url].filter(([name]) => forTheDaemon.test(name))),
-          ...{ host, port, user, password, dbname: database },
+          ...{
+            host,
+            port,
+            user,
+            password: expires ? await password(connectionParameters) : password,
+            dbname: database,
+          },
           options: other.options,
           application_name: other.application_name,
           sslnegotiation: other.sslnegotiation,
@@ -63,6 +82,20 @@ export function fromClient(Client: ClientClass, options: ClientOptions, size: nu
   }
 }
 
+/** Describes a library that asks a function for the options of its connections. */
+export function fromProvider(
+  Client: ClientClass,
+  size: number | undefined,
+  provide: () => Promise<ClientOptions>,
+): Source {
+  const current = async () => fromClient(Client, await provide(), size)
+  return {
+    size,
+    connection: async () => ({ ...(await (await current()).connection()), expires: true }),
+    queryBesidePool: async (sql, params) => (await current()).queryBesidePool(sql, params),
+  }
+}
+
 /** Describes a node-postgres pool, or a single client that is used in its place. */
 export function fromPool(pool: (Pool & { Client?: ClientClass }) | ConfiguredClient): Source {
   if ('connectionParameters' in pool)
@@ -70,18 +103,9 @@ export function fromPool(pool: (Pool & { Client?: ClientClass }) | ConfiguredCli
   return { pool, size: pool.options.max, ...(pool.Client && fromClient(pool.Client, pool.options, pool.options.max)) }
 }
 
-/** Describes connections that depend on a setting that jetbox cannot read, such as a function. */
-export function opaque(setting: string, size?: number): Source {
-  return {
-    size,
-    connection() {
-      throw cannotPassOn(setting)
-    },
-  }
-}
-
-export async function sourceOf<Tx>(database: Database<Tx, unknown>): Promise<Source> {
-  return database.pool ? fromPool(database.pool) : (database.describeSource?.() ?? {})
+/** Describes connections that depend on a setting that jetbox cannot read. */
+export function opaque(setting: string, size?: number, tls?: Connection['tls']): Source {
+  return { size, connection: async () => ({ parameters: {}, tls, unsupported: setting }) }
 }
 
 const protectedPools = new WeakSet<Pool>()

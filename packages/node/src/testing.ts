@@ -1,12 +1,12 @@
 import { call, checkCursor } from './call.js'
 import { type Database, query } from './database.js'
 import { warnOnce } from './errors.js'
-import type { Definition, JobContext } from './job.js'
 import type { Middleware } from './middleware.js'
 import { JetboxError } from './outcomes.js'
 import { enqueueSQL, finishedBatch, toJSON } from './producer.js'
 import { nameOf, toDate } from './status.js'
 import { resume, type Start, startSQL } from './transaction.js'
+import type { Definition, JobContext } from './types.js'
 
 /** A job that the current transaction has enqueued. */
 export interface EnqueuedJob {

@@ -8,12 +8,13 @@ import {
   confirmCommit,
   type Driver,
   failedTransaction,
+  hasCommitted,
   noTransaction,
   statusOf,
   transact,
 } from './driver.js'
 import { causes, sqlState } from './errors.js'
-import { Permanent } from './outcomes.js'
+import { JetboxError, Permanent, Snooze } from './outcomes.js'
 import type { Source } from './source.js'
 
 /** The job has already ended, for example because it was cancelled, so the daemon ignores the reply. */
@@ -34,13 +35,13 @@ class LeftTransaction extends Permanent {
 export type Start = { xid: string; role: string }
 
 export const startSQL = `SELECT pg_current_xact_id()::text AS xid, current_setting('role') AS role`
-const resumeSQL = `SELECT set_config('role', $1::text, true) AS role, pg_current_xact_id_if_assigned()::text AS xid`
-
-// In any other transaction, ln(0) raises an error, which also skips a COMMIT that was sent in the same round trip.
+// This is a statement of its own, because the handler's role may not be allowed to use the schema jetbox.
+const roleSQL = `SELECT set_config('role', $1::text, true) AS role`
+const checkSQL = 'SELECT jetbox.check_transaction($1::text::xid8)::text AS intact'
 const answerSQL = (declined: boolean): string =>
-  `SELECT 'yes' AS answered FROM jetbox.answer_job($1::text::uuid, $2::text, ${declined ? 'jetbox.declined' : ''}($3::text::json))
-  WHERE ln((pg_current_xact_id_if_assigned() IS NOT DISTINCT FROM $4::text::xid8)::int) = 0`
-const invalidLogarithm = '2201E'
+  `SELECT jetbox.finish_job($1::text::uuid, $2::text, ${declined ? 'jetbox.declined' : ''}($3::text::json))::text AS finished
+  WHERE jetbox.check_transaction($4::text::xid8)`
+const [alreadyEnded, otherTransaction, lockNotAvailable] = ['JB002', 'JB006', '55P03']
 
 const inline = (sql: string, params: string[]): string =>
   sql.replace(/\$(\d)/g, (_, n) => `E'${params[n - 1]?.replace(/['\\]/g, '$&$&')}'`)
@@ -48,16 +49,17 @@ const inline = (sql: string, params: string[]): string =>
 /** Throws the reason why one of jetbox's statements has failed after the handler. */
 function explain(error: unknown): never {
   const code = sqlState(error)
-  if (code === 'JB002') throw new AlreadyEnded('the job has already ended')
+  if (code === alreadyEnded) throw new AlreadyEnded('the job has already ended')
   if (code === failedTransaction) throw abortedError()
-  if (code === noTransaction || code === invalidLogarithm) throw new LeftTransaction()
-  throw code === '42501' ? error : (causes(error).at(-1) ?? error) // an ORM's own error may quote the result
+  if (code === noTransaction || code === otherTransaction) throw new LeftTransaction()
+  if (code === lockNotAvailable) throw new Snooze(1) // an open transaction is cancelling the job, and may need its locks
+  throw error instanceof JetboxError ? error : (causes(error).at(-1) ?? error) // an ORM's own error may quote the result
 }
 
 /** Takes tx back from a handler: restores the role, and checks that the transaction is intact. */
 export async function resume<Tx>(driver: Pick<Driver<Tx>, 'query'>, tx: Tx, { xid, role }: Start): Promise<void> {
-  const [row] = await driver.query(tx, resumeSQL, [role]).catch(explain)
-  if (row?.xid !== xid) throw new LeftTransaction()
+  await driver.query(tx, roleSQL, [role]).catch(explain)
+  await query(driver, tx, checkSQL, [xid]).catch(explain)
 }
 
 interface Setup<Tx> {
@@ -76,6 +78,7 @@ export class JobTransaction<Tx> {
   private handling: Promise<Outcome> | undefined
   /** Whether a COMMIT by the handler has been ruled out. */
   private intact = false
+  private answered: Outcome | undefined
   private ended = false
 
   constructor(private readonly setup: Setup<Tx>) {}
@@ -97,6 +100,10 @@ export class JobTransaction<Tx> {
       return outcome
     } catch (error) {
       await Promise.allSettled([this.handling])
+      if (this.answered && this.start && (await hasCommitted(driver, this.start.xid))) {
+        this.setup.warn('the job has committed, but your database library then failed', error)
+        return this.answered
+      }
       throw !(error instanceof LeftTransaction) && (await this.handlerHasCommitted())
         ? new LeftTransaction(error)
         : error
@@ -111,15 +118,16 @@ export class JobTransaction<Tx> {
     const [sql, params] = [answerSQL(outcome.declined), [id, subject, outcome.json, start.xid]]
     // A result may contain sensitive data, so it must not be inlined in the SQL text.
     if (commitWith && outcome.json === 'null') {
-      await commitWith(`${inline(resumeSQL, [start.role])}; ${inline(sql, params)}`).catch(error => {
+      await commitWith(`${inline(roleSQL, [start.role])}; ${inline(sql, params)}`).catch(error => {
         this.intact = sqlState(error) !== failedTransaction
         explain(error)
       })
     } else {
-      await resume(driver, tx, start)
-      this.intact = true
+      await driver.query(tx, roleSQL, [start.role]).catch(explain)
       await query<unknown>(driver, tx, sql, params).catch(explain)
     }
+    this.intact = true
+    this.answered = outcome
     return outcome
   }
 

@@ -1,14 +1,15 @@
 import { call as callHandler, checkCursor, type Outcome } from './call.js'
 import type { Config } from './config.js'
-import { type Daemon, type Logger, start } from './daemon.js'
+import { type Daemon, start } from './daemon.js'
 import type { Driver } from './driver.js'
 import { describe } from './errors.js'
-import type { Definition, JobContext } from './job.js'
+import type { Logger } from './logger.js'
 import type { Middleware } from './middleware.js'
 import { JetboxError, Permanent, RetryAfter, Snooze } from './outcomes.js'
 import type { Source } from './source.js'
 import { toDate } from './status.js'
 import { AlreadyEnded, JobTransaction } from './transaction.js'
+import type { Definition, JobContext } from './types.js'
 
 /** The lines that the daemon writes, as described in docs/stdio.md. */
 type Line = { type: 'ready'; url: string } | { type: 'cancel'; call: number; reason: string } | JobLine
@@ -93,7 +94,7 @@ export class Worker<Tx> {
     this.running.set(call, controller)
     try {
       const transaction =
-        job?.transactional && new JobTransaction({ driver, source, id, subject, signal, handler, warn })
+        job?.transactional && new JobTransaction<Tx>({ driver, source, id, subject, signal, handler, warn })
       const { declined, json } = await (transaction ? transaction.run() : handler())
       this.daemon.send(`{"type":"${declined ? 'declined' : 'done'}","call":${call},"result":${json}}`)
     } catch (error) {

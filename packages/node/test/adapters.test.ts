@@ -17,7 +17,7 @@ const runAt = new Date('2099-01-01')
 
 for (const name of Object.keys(libraries)) {
   test(name, async t => {
-    const { db, root, execute, nest, close } = await open(name, 1, databaseURL)
+    const { db, root, execute, implicitly, onCommit, nest, close } = await open(name, 1, databaseURL)
     t.after(close)
     const jobs = new Jetbox({ db, logger })
     const echo = jobs.transactional('echo', (payload: object) => payload)
@@ -60,6 +60,62 @@ for (const name of Object.keys(libraries)) {
         await assert.rejects(jobs.status(tx, await echo.enqueue(tx, {})), /GRANT jetbox_api/)
       }),
     )
+
+    await t.test('refuses a first argument that is neither a transaction nor a client', () =>
+      rolledBack(db, async tx => {
+        for (const wrong of [undefined, 'text', { order: 7 }, { transaction: tx }, Promise.resolve(tx)])
+          await assert.rejects(echo.enqueue(wrong, {}), { name: 'JetboxError', message: /first argument/ })
+      }),
+    )
+
+    await t.test('explains an invalid header or schedule in a sentence', async () => {
+      await assert.rejects(echo.enqueue(root, {}, { headers: { 'a b': 'c' } }), {
+        message: /a header is invalid(?!.*headers_has)/s,
+      })
+      await assert.rejects(echo.schedule(root, {}, { name: 'a:b', cron: '@daily' }), {
+        message: /the name of the schedule is invalid(?!.*name_is)/s,
+      })
+    })
+
+    const effects = async (step: string): Promise<unknown[]> =>
+      (await db.query(root, 'WITH e AS (DELETE FROM effect WHERE step = $1 RETURNING n::text) TABLE e', [step]))
+        .map(row => row.n)
+        .sort()
+
+    if (onCommit) {
+      await t.test('lets a commit hook write, and resolves even if that hook then fails', async t => {
+        const { mock } = t.mock.method(process, 'emitWarning', () => {})
+        const result = await db.transaction(async tx => {
+          await execute(tx, `INSERT INTO effect (step, n) VALUES ('hook', 1)`)
+          onCommit(tx, async run => {
+            await run(`INSERT INTO effect (step, n) VALUES ('hook', 2)`)
+            throw new Error('the mail server is down')
+          })
+          return 'committed'
+        })
+        assert.deepEqual([result, await effects('hook')], ['committed', ['1', '2']])
+        assert.match(String(mock.calls[0]?.arguments[0]), /has committed.*the mail server is down/)
+      })
+    }
+
+    if (implicitly) {
+      await t.test(
+        'fails the implicit statements that follow a rollback, but not those that follow a commit',
+        async () => {
+          const events = new EventEmitter()
+          const late: Promise<unknown>[] = []
+          const leave = (n: number) => async (): Promise<void> =>
+            void late.push(
+              once(events, 'ended').then(() => implicitly(`INSERT INTO effect (step, n) VALUES ('late', ${n})`)),
+            )
+          await rolledBack(db, leave(1))
+          await db.transaction(leave(2))
+          events.emit('ended')
+          const outcomes = (await Promise.allSettled(late)).map(({ status }) => status)
+          assert.deepEqual([outcomes, await effects('late')], [['rejected', 'fulfilled'], ['2']])
+        },
+      )
+    }
 
     if (!nest) return
     const write = async (tx: unknown, n: number): Promise<void> =>

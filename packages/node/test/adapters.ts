@@ -1,8 +1,12 @@
 // Opens each supported library as an application would. A process loads only the library that it uses.
 import assert from 'node:assert/strict'
+import type { TransactionHost } from '@nestjs-cls/transactional'
+import type { TransactionalAdapterTypeOrm } from '@nestjs-cls/transactional-adapter-typeorm'
 import type { Database } from 'jetbox'
 import pg from 'pg'
 import type postgresJs from 'postgres'
+import type { Sequelize } from 'sequelize'
+import type { DataSource } from 'typeorm'
 
 export interface Library<Tx = unknown, Db = unknown> {
   db: Database<Tx & Db, Db>
@@ -10,6 +14,10 @@ export interface Library<Tx = unknown, Db = unknown> {
   root: Db
   /** Runs a statement through the library's own API. */
   execute(tx: Tx, sql: string): PromiseLike<unknown>
+  /** Runs a statement in the implicit transaction, as a service would, if the library has one. */
+  implicitly?(sql: string): PromiseLike<unknown>
+  /** Registers a hook that runs after the commit, if the library has them. The hook receives a way to run statements. */
+  onCommit?(tx: Tx, hook: (execute: (sql: string) => PromiseLike<unknown>) => Promise<unknown>): void
   /** Runs work in a nested transaction, if the library has them. */
   nest?(tx: Tx, work: (inner: Tx) => Promise<void>): Promise<void>
   close(): Promise<unknown>
@@ -28,6 +36,39 @@ async function onPostgresJs(client: postgresJs.Sql): Promise<Library> {
     execute: (tx, sql) => tx.execute(sql),
     nest: (tx, work) => tx.transaction(work),
     close: () => client.end(),
+  })
+}
+
+async function onTypeORM(url: string, poolSize: number): Promise<Library & { root: DataSource }> {
+  const { DataSource } = await import('typeorm')
+  const root = new DataSource({ type: 'postgres', url, poolSize })
+  const db = (await import('jetbox/typeorm')).typeorm(root)
+  await root.initialize()
+  root.subscribers.push({
+    afterTransactionCommit: ({ queryRunner, manager }) => queryRunner.data.hook?.((sql: string) => manager.query(sql)),
+  })
+  return {
+    ...library(db, {
+      root,
+      execute: (tx, sql) => tx.query(sql),
+      onCommit: (tx, hook) => void Object.assign(tx.queryRunner?.data ?? {}, { hook }),
+      nest: (tx, work) => tx.transaction(work),
+      close: () => root.destroy(),
+    }),
+    root,
+  }
+}
+
+async function onSequelize(url: string, max: number): Promise<Library> {
+  const { Sequelize } = await import('sequelize')
+  const root = new Sequelize(url, { pool: { max }, logging: false })
+  const db = (await import('jetbox/sequelize')).sequelize(root)
+  return library(db, {
+    root,
+    execute: (transaction, sql) => root.query(sql, { transaction }),
+    onCommit: (tx, hook) => tx.afterCommit(async () => void (await hook(sql => root.query(sql)))),
+    nest: (transaction, work) => root.transaction({ transaction }, work),
+    close: () => root.close(),
   })
 }
 
@@ -70,29 +111,8 @@ export const libraries: Record<string, (connectionString: string, max: number) =
       close: () => root.destroy(),
     })
   },
-  async typeorm(url, poolSize) {
-    const { DataSource } = await import('typeorm')
-    const root = new DataSource({ type: 'postgres', url, poolSize })
-    const db = (await import('jetbox/typeorm')).typeorm(root)
-    await root.initialize()
-    return library(db, {
-      root,
-      execute: (tx, sql) => tx.query(sql),
-      nest: (tx, work) => tx.transaction(work),
-      close: () => root.destroy(),
-    })
-  },
-  async sequelize(url, max) {
-    const { Sequelize } = await import('sequelize')
-    const root = new Sequelize(url, { pool: { max }, logging: false })
-    const db = (await import('jetbox/sequelize')).sequelize(root)
-    return library(db, {
-      root,
-      execute: (transaction, sql) => root.query(sql, { transaction }),
-      nest: (transaction, work) => root.transaction({ transaction }, work),
-      close: () => root.close(),
-    })
-  },
+  typeorm: onTypeORM,
+  sequelize: onSequelize,
   async prisma7(connectionString, max) {
     const [{ PrismaClient }, { PrismaPg }] = [await import('./generated/client.js'), await import('@prisma/adapter-pg')]
     // The adapter must lift these limits.
@@ -111,6 +131,45 @@ export const libraries: Record<string, (connectionString: string, max: number) =
     const root = new PrismaClient({ adapter: new PrismaPg({ connectionString, max }) })
     const db = (await import('jetbox/prisma')).prisma(root)
     return library(db, { root, execute: (tx, sql) => tx.$executeRawUnsafe(sql), close: () => root.$disconnect() })
+  },
+  // The libraries for implicit transactions come last, because they change global state.
+  async 'sequelize-cls'(url, max) {
+    const [{ Sequelize }, cls] = [await import('sequelize'), await import('cls-hooked')]
+    Sequelize.useCLS(cls.default.createNamespace('application'))
+    const plain = await onSequelize(url, max)
+    return { ...plain, implicitly: sql => (plain.root as Sequelize).query(sql) }
+  },
+  async 'typeorm-transactional'(url, max) {
+    const [plain, implicit] = [await onTypeORM(url, max), await import('typeorm-transactional')]
+    implicit.initializeTransactionalContext({ storageDriver: implicit.StorageDriver.AUTO })
+    implicit.deleteDataSourceByName('default')
+    implicit.addTransactionalDataSource(plain.root)
+    return {
+      ...plain,
+      db: (await import('./implicit-typeorm.js')).adapter(plain.root),
+      implicitly: sql => implicit.runInTransaction(() => plain.root.query(sql)),
+    }
+  },
+  async 'nestjs-cls'(url, max) {
+    const plain = await onTypeORM(url, max)
+    const [{ NestFactory }, { ClsModule }] = [await import('@nestjs/core'), await import('nestjs-cls')]
+    const { ClsPluginTransactional, TransactionHost } = await import('@nestjs-cls/transactional')
+    const { TransactionalAdapterTypeOrm } = await import('@nestjs-cls/transactional-adapter-typeorm')
+    const source = { module: class {}, providers: [{ provide: 'source', useValue: plain.root }], exports: ['source'] }
+    const plugin = new ClsPluginTransactional({
+      imports: [source],
+      adapter: new TransactionalAdapterTypeOrm({ dataSourceToken: 'source' }),
+    })
+    const app = await NestFactory.createApplicationContext(
+      { module: class {}, imports: [ClsModule.forRoot({ plugins: [plugin] })] },
+      { logger: false },
+    )
+    const host = app.get<TransactionHost<TransactionalAdapterTypeOrm>>(TransactionHost)
+    return {
+      ...plain,
+      db: (await import('./implicit-nest.js')).adapter(plain.root, host),
+      implicitly: sql => host.withTransaction(() => host.tx.query(sql)),
+    }
   },
 }
 

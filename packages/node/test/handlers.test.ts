@@ -5,7 +5,16 @@ import { randomUUID } from 'node:crypto'
 import { createRequire } from 'node:module'
 import { after, test } from 'node:test'
 import { setImmediate } from 'node:timers/promises'
-import { Declined, Jetbox, type JobStatus, type Middleware, Permanent, RetryAfter, Snooze } from 'jetbox'
+import {
+  Declined,
+  Jetbox,
+  type JetboxOptions,
+  type JobStatus,
+  type Middleware,
+  Permanent,
+  RetryAfter,
+  Snooze,
+} from 'jetbox'
 import { postgres } from 'jetbox/pg'
 import pg from 'pg'
 import { z } from 'zod'
@@ -75,6 +84,44 @@ test('each unknown option gets one warning', async t => {
   for (const delay of [1, 2]) await rolledBack(db, tx => mail.enqueue(tx, null, { delay, key: 'k' } as object))
   const named = mock.calls.map(call => /unknown option (\w+)/.exec(String(call.arguments[0]))?.[1])
   assert.deepEqual(named, ['attempts', 'delay'])
+})
+
+test('no call ignores an option silently', async t => {
+  const { mock } = t.mock.method(process, 'emitWarning', () => {})
+  const jobs = new Jetbox({ db, groups: { g: { queue: 'q' } }, connection: {} } as JetboxOptions<
+    pg.PoolClient,
+    pg.ClientBase
+  >)
+  const report = jobs.job('report', { limit: { max: 1 }, timeZone: 'Asia/Tokyo' } as object, (_: object) => {})
+  await rolledBack(db, async tx => {
+    await report.schedule(tx, {}, { name: 'report', cron: '@daily', ...{ tz: 'Asia/Tokyo', id: undefined } })
+    await report.enqueueAfter(tx, [], {}, { runAt: new Date() } as object)
+  })
+  const named = mock.calls.map(call => /option (\w+) is ignored/.exec(String(call.arguments[0]))?.[1])
+  assert.deepEqual(named, ['connection', 'queue', 'max', 'timeZone', 'tz', 'runAt'])
+})
+
+test('enqueue warns if it waits for a connection, but not if its statement is slow', async t => {
+  const small = new pg.Pool({ connectionString: databaseURL, max: 1 })
+  const mail = new Jetbox({ db: postgres(small) }).job('mail', () => {})
+  const tx = await small.connect()
+  t.mock.timers.enable({ apis: ['setTimeout'] })
+  await setImmediate() // Node warns that mock timers are experimental
+  const { mock } = t.mock.method(process, 'emitWarning', () => {})
+  const warnings: number[] = []
+  const enqueued = [tx, small].map(db => {
+    const id = mail.enqueue(db, null)
+    t.mock.timers.tick(5000)
+    warnings.push(mock.callCount())
+    return id
+  })
+  t.mock.timers.reset()
+  await enqueued[0]
+  tx.release()
+  await enqueued[1]
+  await small.end()
+  assert.deepEqual(warnings, [0, 1])
+  assert.match(String(mock.calls[0]?.arguments[0]), /waiting for 5 seconds.*pass that transaction/)
 })
 
 test('warns about an unserializable result, and about calling enqueued outside a transaction', async t => {

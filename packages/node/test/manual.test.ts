@@ -12,7 +12,7 @@ import { tracing } from './tracing.js'
 
 test('the reference shows the programs that are tested', () => {
   const read = (path: string): string => readFileSync(new URL(`../${path}`, import.meta.url), 'utf8')
-  for (const file of ['tracing.ts', 'sentry.ts', 'orders.cts'])
+  for (const file of ['tracing.ts', 'sentry.ts', 'orders.cts', 'implicit-typeorm.ts', 'implicit-nest.ts'])
     assert.ok(read('../REFERENCE.md').includes(read(file)), file)
 })
 

@@ -1,4 +1,4 @@
-import { Injectable } from '@nestjs/common'
+import { Injectable, Logger } from '@nestjs/common'
 import { Jetbox, type Job } from 'jetbox'
 import { typeorm } from 'jetbox/typeorm'
 import { DataSource, type EntityManager } from 'typeorm'
@@ -6,10 +6,14 @@ import { DataSource, type EntityManager } from 'typeorm'
 @Injectable()
 export class Jobs extends Jetbox<EntityManager, EntityManager | DataSource> {
   constructor(dataSource: DataSource) {
-    super({ db: typeorm(dataSource) })
+    super({ db: typeorm(dataSource), logger: new Logger('Jobs') })
   }
   onApplicationBootstrap(): void {
-    if (process.env.RUN_JOBS) void this.run() // if the worker fails, the rejection ends the process
+    if (!process.env.RUN_JOBS) return
+    this.run().catch(error => {
+      console.error(error)
+      process.exit(1) // otherwise the application would stay up without running jobs
+    })
   }
   onModuleDestroy(): Promise<void> {
     return this.stop()

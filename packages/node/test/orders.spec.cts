@@ -1,5 +1,5 @@
 // Jest runs the compiled form of this file with its default settings.
-import { expect, test } from '@jest/globals'
+import { expect, jest, test } from '@jest/globals'
 import { Module } from '@nestjs/common'
 import { NestFactory } from '@nestjs/core'
 import { DataSource } from 'typeorm'
@@ -24,4 +24,14 @@ test('a NestJS application runs the jobs of its providers', async () => {
     await app.close()
     await dataSource.destroy()
   }
+}, 300_000)
+
+test('a NestJS application exits if its jetbox process dies', async () => {
+  const dataSource = await new DataSource({ type: 'postgres', url: process.env.DATABASE_URL }).initialize()
+  Object.assign(process.env, { RUN_JOBS: 'yes', JETBOX_BINARY: 'false' })
+  const logged = jest.spyOn(console, 'error').mockImplementation(() => {})
+  const exited = new Promise(resolve => jest.spyOn(process, 'exit').mockImplementation(resolve as () => never))
+  new Jobs(dataSource).onApplicationBootstrap()
+  expect(await exited.finally(() => dataSource.destroy())).toBe(1)
+  expect(String(logged.mock.calls[0])).toMatch(/the jetbox process exited/)
 }, 300_000)

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { once } from 'node:events'
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
-import { type AddressInfo, connect, createServer } from 'node:net'
+import { type AddressInfo, connect, createServer, Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { pipeline } from 'node:stream'
 import { after, type TestContext, test } from 'node:test'
@@ -11,7 +11,7 @@ import { Jetbox } from 'jetbox'
 import { postgres } from 'jetbox/pg'
 import pg from 'pg'
 import { open } from './adapters.js'
-import { databaseURL, logger } from './support.js'
+import { databaseURL, logger, warningsAtStart } from './support.js'
 
 const direct = new URL(databaseURL)
 const fields = { user: direct.username, password: direct.password, database: direct.pathname.slice(1) }
@@ -83,17 +83,48 @@ test("the daemon presents the pool's certificate, checks the host name, and leav
   )
 })
 
-test('a setting that cannot be passed on is refused, unless there is a url', async () => {
-  const settings = {
-    password: { password: () => '' },
-    'ssl.crl': { ssl: { crl: '' } },
-    'ssl.checkServerIdentity': { ssl: { checkServerIdentity: () => undefined } },
-  }
-  for (const [name, setting] of Object.entries(settings)) {
-    const db = postgres(new pg.Pool({ ...fields, host: direct.hostname, port: Number(direct.port), ...setting }))
-    await assert.rejects(new Jetbox({ db, logger }).migrate(), new RegExp(`"${name}".*pass url`))
+/** Sets DATABASE_URL until the test has ended. */
+function setURL(t: TestContext, url: string): void {
+  process.env.DATABASE_URL = url
+  t.after(() => Object.assign(process.env, { DATABASE_URL: databaseURL }))
+}
+
+test('a TLS setting that cannot be passed on is refused, unless there is a url or DATABASE_URL is as strict', async t => {
+  const port = await secured(t)
+  const secure = Object.assign(new URL(direct), { host: `localhost:${port}`, search: 'sslrootcert=cert.pem' })
+  for (const [name, ssl] of Object.entries({
+    crl: { crl: '' },
+    checkServerIdentity: { checkServerIdentity: () => undefined },
+  })) {
+    const db = postgres(new pg.Pool({ ...fields, host: 'localhost', port, ssl }))
+    const warnings: string[] = []
+    const jobs = new Jetbox({ db, logger: { ...logger, warn: message => warnings.push(message) } })
+    for (const weaker of ['', databaseURL, secure.href, `${secure}&sslmode=verify-full&sslmode=require`]) {
+      setURL(t, weaker)
+      await assert.rejects(jobs.migrate(), new RegExp(`"ssl.${name}".*pass url.*sslmode=verify-full`))
+    }
     await new Jetbox({ db, logger, url: databaseURL }).migrate()
+    setURL(t, `${secure}&sslmode=verify-full`)
+    await jobs.migrate()
+    assert.match(warnings.join('\n'), new RegExp(`^jetbox: using DATABASE_URL.*"ssl.${name}".*$`))
   }
+})
+
+test('a pool with a socket of its own falls back to DATABASE_URL', async () => {
+  const own = new pg.Pool({ connectionString: databaseURL, stream: () => new Socket() })
+  assert.match(
+    await warningsAtStart({ db: postgres(own) }, () => {}).finally(() => own.end()),
+    /using DATABASE_URL.*"stream"/,
+  )
+})
+
+test('a worker warns if its transactional jobs can use up the pool', async () => {
+  const define = (jobs: Jetbox<unknown>): unknown => [
+    jobs.transactional('book', () => {}),
+    jobs.job('call', { queue: 'http' }, () => {}),
+  ]
+  assert.match(await warningsAtStart({ db, concurrency: { default: 10 } }, define), /up to 10 .* size is 10.* to 12$/)
+  assert.equal(await warningsAtStart({ db, concurrency: { default: 9, http: 100 } }, define), '')
 })
 
 test("a worker refuses a url that is not the pool's database", async t => {
@@ -141,4 +172,15 @@ test("the daemon gets the pool's options, and the concurrency of the queues that
     assert.equal(JSON.parse(readFileSync('greeting', 'utf8')).config.worker.queues.bulk.calls, calls)
   }
   assert.match(readFileSync('settings', 'utf8'), /pool_max_conns='3'.* options='-c work_mem=5MB'/)
+})
+
+test("a handler gets the worker's max_attempts, unless it has its own", async t => {
+  writeFileSync('recorder', '#!/bin/sh\nhead -n 1 >greeting\n', { mode: 0o755 })
+  const { JETBOX_BINARY } = process.env
+  process.env.JETBOX_BINARY = './recorder'
+  t.after(() => Object.assign(process.env, { JETBOX_BINARY }))
+  const jobs = new Jetbox({ db, config: { worker: { max_attempts: 3 } } })
+  for (const maxAttempts of [undefined, 5]) jobs.job(`tries-${maxAttempts}`, { maxAttempts }, () => {})
+  await jobs.run()
+  assert.match(readFileSync('greeting', 'utf8'), /tries-undefined[^}]*"max_attempts":3.*tries-5[^}]*"max_attempts":5/)
 })

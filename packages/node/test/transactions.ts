@@ -4,7 +4,8 @@ import { setImmediate, setTimeout as sleep } from 'node:timers/promises'
 import { Jetbox } from 'jetbox'
 import { open } from './adapters.js'
 
-const { db, execute } = await open(process.argv[2], 6)
+const { db, execute: explicitly, implicitly } = await open(process.argv[2], 6)
+const execute = (tx: unknown, sql: string): PromiseLike<unknown> => implicitly?.(sql) ?? explicitly(tx, sql)
 const jobs = new Jetbox({ db, url: process.env.DIRECT_URL, config: JSON.parse(process.env.CONFIG ?? '{}') })
 
 type Script = { attempts: string[][] }
@@ -31,7 +32,7 @@ async function interpret({ attempts }: Script, { tx, attempt }: { tx: unknown; a
     else if (verb === 'hang') while (!existsSync(`${process.env.TMPDIR}/release`)) await sleep(50)
     else if (verb === 'try') await succeeds(tx, sql)
     else if (verb === 'keep') kept = tx
-    else if (verb === 'kept') await succeeds(kept, sql)
+    else if (verb === 'kept') await Promise.allSettled([explicitly(kept, sql)])
     else if (verb === 'race') void repeat(tx, sql)
     else if (verb === 'stray') void setImmediate().then(() => succeeds(tx, sql))
     else await execute(tx, step)

@@ -67,3 +67,15 @@ const report = jobs.job('report', ({ month, batch }: { month: string; batch: Bat
 await report.enqueueAfter(db, [], { month: 'May' })
 // @ts-expect-error: the month is missing
 await report.enqueueAfter(db, [], {})
+
+const resize = jobs.declare<{ id: number }>('resize', { queue: 'images' })
+// @ts-expect-error: the payload has the wrong type
+await resize.enqueue(db, { id: 'one' })
+jobs.transactional(resize, { next: mail }, ({ id }, { tx }) => tx.query.orders.findFirst().then(() => ({ id })))
+// @ts-expect-error: the handler does not take the declared payload
+jobs.job(resize, (payload: { name: string }) => payload)
+const due = jobs.declare('due', { schema })
+await due.enqueue(db, { at: '2099-01-01' })
+jobs.job(due, ({ at }) => at.getTime())
+// @ts-expect-error: the handler takes the output of the schema
+jobs.job(due, ({ at }: { at: string }) => at)
