@@ -40,20 +40,22 @@ func TestEvery_RefusesTheSameExpressionsAsTheRelay(t *testing.T) {
 		"0 3 * *", "0 3 * * * *", "0  3 * * *", " 0 3 * * *", "0\t3 * * *", "0 3 * * *\n", "60 * * * *", "0 24 * * *", "0 0 0 * *", "0 0 32 * *",
 		"0 0 * 13 *", "0 0 * * 8", "*/0 * * * *", "*/60 * * * *", "*/59 * * * *", "1-5/5 * * * *", "1-5/4 * * * *", "5/60 * * * *", "58/2 * * * *",
 		"0 0 30 2 *", "0 0 31 4,jun *", "0 0 31 2 */2", "0 0 L * *", "0 0 * * fri#1", "H * * * *", "? * * * *", "TZ=UTC 0 3 * * *",
+		"0 0 31,L 2 *", "0 0 l * */2", "0 0 L-3 * *", "0 0 LW * *", "0 0 * * 5L", "0 0 * * L", "0 0 * * 7#5", "0 0 * * 1#0", "0 0 * * 1#6", "0 0 * * feb#1",
+		"0 0 */15 * 1#2", "0 0 30 2 1#1", "0 0 * * *,1#1", "0 0 30 2 *,1#1", "60 * * * * *", "*/10 * * * * *", "0 0 3 * * * 2030", "0 0 0 30 2 *",
 		"1,,2 * * * *", ", * * * *", "+5 * * * *", "*-5 * * * *", "1-2-3 * * * *", "jan * * * *", "0 0 * mon *", "005 * * * *", "１ * * * *",
 	}
 	random := rand.New(rand.NewPCG(1, 2))
 	pick := func(from ...string) string { return from[random.IntN(len(from))] }
 	value := func() string {
-		return pick("*", "0", "1", "2", "7", "12", "31", "59", fmt.Sprint(random.IntN(70)), "feb", "SAT")
+		return pick("*", "0", "1", "2", "7", "12", "31", "59", fmt.Sprint(random.IntN(70)), "feb", "SAT", pick("L", "l", "1#1", "fri#L", "7#2", "8#1"))
 	}
 	field := func() string {
 		return value() + pick("", "", "-"+value()) + pick("", "", "/"+fmt.Sprint(random.IntN(33))) + pick("", "", "", ","+value())
 	}
 	for range 4000 {
-		parts := []string{"*", "*", "*", "*", "*"}
+		parts := []string{"*", "*", "*", "*", "*", "*"}[random.IntN(2):]
 		for range 2 {
-			parts[random.IntN(5)] = field()
+			parts[random.IntN(len(parts))] = field()
 		}
 		list = append(list, strings.Join(parts, " "))
 	}
@@ -67,7 +69,10 @@ func TestEvery_RefusesTheSameExpressionsAsTheRelay(t *testing.T) {
 	}
 	good := 0
 	for i, expr := range list {
-		_, err := cron.Parse(expr, "UTC")
+		times, err := cron.Parse(expr, "UTC")
+		if err == nil && times.Next(time.Now()).IsZero() {
+			t.Errorf("%q is accepted, but is never due", expr)
+		}
 		if (err == nil) != (mistakes[i] == "") {
 			t.Errorf("%q: Postgres says %q, Go says %v", expr, mistakes[i], err)
 		}

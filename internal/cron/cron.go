@@ -30,21 +30,26 @@ var (
 	entry = regexp.MustCompile(`^([*]|([0-9]{1,2}|[A-Za-z]{3})(-([0-9]{1,2}|[A-Za-z]{3}))?)(/[0-9]{1,2})?$`)
 	area  = regexp.MustCompile(`^(UTC|[A-Z][A-Za-z_]+(/[A-Z][A-Za-z_-]+)+)$`)
 
+	// special matches the entries that only one field accepts: the last day of the month, and a weekday such as the first Monday.
+	special = regexp.MustCompile(`^([Ll]|([0-7]|[A-Za-z]{3})#[1-5Ll])$`)
+
 	fields = []struct{ name, values string }{
+		{"second", "0 to 59"},
 		{"minute", "0 to 59"},
 		{"hour", "0 to 23"},
-		{"day of the month", "1 to 31"},
+		{"day of the month", "1 to 31 or L"},
 		{"month", "1 to 12 or jan to dec"},
-		{"day of the week", "0 to 7 or sun to sat"},
+		{"day of the week", "0 to 7 or sun to sat, optionally followed by #1 to #5 or #L"},
 	}
 )
 
 // parser reads days as cron does: if day of the month and day of the week are both given, either is enough. If one of
 // them begins with *, as */2 does, both must fit. A Sunday, 29 February, can be forty years away.
-var parser = cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor |
-	cron.DowOrDom | cron.StepWildcard | cron.StrictDays | cron.AlignEvery | cron.DSTSkip).WithMaxSearchYears(50)
+var parser = cron.MustNewParser(cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor |
+	cron.DomL | cron.DowNth | cron.DowLast | cron.DowOrDom | cron.StepWildcard | cron.StrictDays | cron.AlignEvery | cron.DSTSkip).WithMaxSearchYears(50)
 
-// Parse reads an expression of five fields, a word such as @daily, or @every 10s. Fields may be aligned, as in a crontab.
+// Parse reads an expression of five fields, or of six that begin with the second, a word such as @daily, or @every 10s.
+// Fields may be aligned, as in a crontab.
 func Parse(expr, zone string) (Schedule, error) {
 	expr = strings.Join(strings.Fields(expr), " ")
 	if strings.HasPrefix(expr, "@") {
@@ -86,18 +91,24 @@ func check(expr string) error {
 		return fmt.Errorf("cron %q: expected @yearly, @monthly, @weekly, @daily, @hourly, or @every with a duration such as 10s or 1h30m", expr)
 	}
 	parts := strings.Split(expr, " ")
+	if len(parts) == len(fields)-1 {
+		parts = append([]string{"0"}, parts...)
+	}
 	if len(parts) != len(fields) {
-		return fmt.Errorf("cron %q: expected 5 fields: minute, hour, day of the month, month, day of the week", expr)
+		return fmt.Errorf("cron %q: expected 5 fields: minute, hour, day of the month, month, day of the week; or 6 that begin with the second", expr)
 	}
 	for i, part := range parts {
-		alone := []string{"*", "*", "*", "*", "*"}
+		alone := []string{"*", "*", "*", "*", "*", "*"}
 		alone[i] = part
 		_, err := parser.Parse(strings.Join(alone, " "))
 		for e := range strings.SplitSeq(part, ",") {
-			if err != nil || !entry.MatchString(e) {
+			if err != nil || !entry.MatchString(e) && !special.MatchString(e) {
 				return fmt.Errorf("cron %q: the %s is %q: expected %s, such as *, 5, 1-5, */2 or 1,3", expr, fields[i].name, part, fields[i].values)
 			}
 		}
+	}
+	if day := parts[3]; day != "*" && day[0] == '*' && strings.Contains(parts[5], "#") { // both would have to match, which may never happen
+		return fmt.Errorf("cron %q: the day of the month is %q: use * together with # in the day of the week", expr, day)
 	}
 	return nil
 }

@@ -120,6 +120,11 @@ func TestNext_FollowsTheRulesForAChangedClock(t *testing.T) {
 		"an hourly one runs in both hours":    {"30 * * * *", "2026-10-25T02:30:00+02:00", "2026-10-25T02:30:00+01:00"},
 		"and not twice after the gap":         {"30 * * * *", "2026-03-29T01:30:00+01:00", "2026-03-29T03:30:00+02:00"},
 		"an interval has its own grid":        {"@every 90m", "2026-03-29T00:00:00Z", "2026-03-29T01:30:00Z"},
+		"the last day of February":            {"0 9 L * *", "2028-01-31T12:00:00Z", "2028-02-29T09:00:00+01:00"},
+		"the first Monday":                    {"0 9 * * 1#1", "2026-03-02T12:00:00Z", "2026-04-06T09:00:00+02:00"},
+		"the last Sunday, in its gap":         {"30 2 * * sun#L", "2026-03-01T00:00:00Z", "2026-03-29T03:00:00+02:00"},
+		"Sunday is also 7":                    {"0 9 * * 7#2", "2026-03-01T00:00:00Z", "2026-03-08T09:00:00+01:00"},
+		"seconds come first":                  {"*/20 30 9 * * *", "2026-03-02T09:30:20+01:00", "2026-03-02T09:30:40+01:00"},
 		"the 29th of February":                {"0 0 29 2 *", "2096-03-01T00:00:00Z", "2104-02-29T00:00:00+01:00"},
 	} {
 		s, err := cron.Parse(tt.expr, "Europe/Berlin")

@@ -147,6 +147,11 @@ DECLARE
 	found int[] := '{}';
 BEGIN
 	FOREACH entry IN ARRAY string_to_array(field, ',') LOOP
+		IF highest = 31 AND entry IN ('L', 'l') THEN
+			entry := '28'; -- a day that every month has
+		ELSIF highest = 7 THEN
+			entry := regexp_replace(entry, '^([0-7]|[A-Za-z]{3})#[1-5Ll]$', chr(92) || '1');
+		END IF;
 		parts := regexp_match(entry, '^([*]|[0-9]{1,2}|[A-Za-z]{3})(-([0-9]{1,2}|[A-Za-z]{3}))?(/([0-9]{1,2}))?$');
 		IF parts IS NULL OR parts[1] = '*' AND parts[2] IS NOT NULL THEN
 			RETURN NULL;
@@ -181,6 +186,7 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.check_cron() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
 	fields text[];
+	second text := '0';
 	months CONSTANT text[] := '{jan,feb,mar,apr,may,jun,jul,aug,sep,oct,nov,dec}';
 	days CONSTANT text[] := '{sun,mon,tue,wed,thu,fri,sat}';
 	wrong text;
@@ -193,20 +199,27 @@ BEGIN
 			AND (NEW.cron !~ '^@every ([0-9]{1,5}h)?([0-9]{1,5}m)?([0-9]{1,5}s)?$' OR NEW.cron !~ '[1-9]') THEN
 			wrong := 'expected @yearly, @monthly, @weekly, @daily, @hourly, or @every with a duration such as 10s or 1h30m';
 		END IF;
-	ELSIF array_length(fields, 1) IS DISTINCT FROM 5 THEN
-		wrong := 'expected 5 fields: minute, hour, day of the month, month, day of the week';
+	ELSIF cardinality(fields) NOT IN (5, 6) THEN
+		wrong := 'expected 5 fields: minute, hour, day of the month, month, day of the week; or 6 that begin with the second';
 	ELSE
+		IF cardinality(fields) = 6 THEN
+			second := fields[1];
+			fields := fields[2:];
+		END IF;
 		wrong := CASE
+			WHEN jetbox.cron_values(second, 0, 59, '{}') IS NULL THEN format('the second is "%s": expected 0 to 59', second)
 			WHEN jetbox.cron_values(fields[1], 0, 59, '{}') IS NULL THEN format('the minute is "%s": expected 0 to 59', fields[1])
 			WHEN jetbox.cron_values(fields[2], 0, 23, '{}') IS NULL THEN format('the hour is "%s": expected 0 to 23', fields[2])
-			WHEN jetbox.cron_values(fields[3], 1, 31, '{}') IS NULL THEN format('the day of the month is "%s": expected 1 to 31', fields[3])
+			WHEN jetbox.cron_values(fields[3], 1, 31, '{}') IS NULL THEN format('the day of the month is "%s": expected 1 to 31 or L', fields[3])
 			WHEN jetbox.cron_values(fields[4], 1, 12, months) IS NULL THEN format('the month is "%s": expected 1 to 12 or jan to dec', fields[4])
-			WHEN jetbox.cron_values(fields[5], 0, 7, days) IS NULL THEN format('the day of the week is "%s": expected 0 to 7 or sun to sat', fields[5])
+			WHEN jetbox.cron_values(fields[5], 0, 7, days) IS NULL THEN format('the day of the week is "%s": expected 0 to 7 or sun to sat, optionally followed by #1 to #5 or #L', fields[5])
 		END || ', such as *, 5, 1-5, */2 or 1,3';
 		IF wrong IS NULL AND (fields[3] LIKE '*%' OR fields[5] LIKE '*%') AND NOT EXISTS (
 			SELECT FROM unnest(jetbox.cron_values(fields[3], 1, 31, '{}')) day, unnest(jetbox.cron_values(fields[4], 1, 12, months)) month
 			WHERE day <= ('{31,29,31,30,31,30,31,31,30,31,30,31}'::int[])[month]) THEN
 			wrong := format('day %s does not occur in month %s', fields[3], fields[4]);
+		ELSIF wrong IS NULL AND fields[3] LIKE '*_%' AND fields[5] LIKE '%#%' THEN -- both would have to match, which may never happen
+			wrong := format('the day of the month is "%s": use * together with # in the day of the week', fields[3]);
 		END IF;
 	END IF;
 	IF wrong IS NOT NULL THEN
