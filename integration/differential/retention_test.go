@@ -79,11 +79,14 @@ func cleanUpUntil(what, query string, args ...any) action {
 	}
 }
 
-// ageInboxSQL runs the inbox's maintenance, and checks that the old partitions are gone. The inbox may keep a partition while
-// the outbox has one of its messages, which is accepted if $1 is true.
-const ageInboxSQL = `
-SELECT first_day > today - 9 OR $1 AND EXISTS (SELECT FROM jetbox.outbox JOIN jetbox.inbox i USING (message_id) WHERE i.day < first_day + 7)
-FROM jetbox.maintain_inbox('2 days', '14 days'), CAST(now() AT TIME ZONE 'UTC' AS date) today`
+// ageInboxSQL runs the inbox's maintenance, and returns the first day that the inbox still covers.
+const ageInboxSQL = `SELECT first_day FROM jetbox.maintain_inbox('2 days', '14 days')`
+
+// agedSQL checks that the old partitions are gone. The inbox may keep a partition while the outbox has one of its messages, which is
+// accepted if $2 is true. It is a separate statement, because Postgres cannot drop a partition that the same statement reads.
+const agedSQL = `
+SELECT $1::date > (now() AT TIME ZONE 'UTC')::date - 9
+	OR $2 AND EXISTS (SELECT FROM jetbox.outbox JOIN jetbox.inbox i USING (message_id) WHERE i.day < $1::date + 7)`
 
 const undefinedTable = "42P01"
 
@@ -97,7 +100,11 @@ func ageInbox(ctx context.Context, in *installation) error {
 	runs := 0
 	err := in.poll(ctx, "the inbox to drop its old partitions", func() (bool, error) {
 		runs++
-		return in.holds(ctx, ageInboxSQL, runs >= 3)
+		var firstDay time.Time
+		if err := in.db.QueryRow(ctx, ageInboxSQL).Scan(&firstDay); err != nil {
+			return false, err
+		}
+		return in.holds(ctx, agedSQL, firstDay, runs >= 3)
 	})
 	if err != nil {
 		return err
