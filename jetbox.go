@@ -52,6 +52,9 @@ type Message struct {
 	UniqueKey   string
 	Wait        time.Duration
 	LongestWait time.Duration
+	// ExpiresAt, unless it is zero, is the time after which no attempt starts. The job then ends as expired. The time is sent as the
+	// header Job-Expires-At. Messages with a UniqueKey and periodic jobs cannot expire.
+	ExpiresAt time.Time
 }
 
 // ErrPayload is returned for a message that has neither or both of Payload and Bytes.

@@ -26,6 +26,7 @@ const (
 	Retry     Verdict = "retry"     // another attempt would follow
 	Dead      Verdict = "dead"      // a dead letter would be written
 	Awaited   Verdict = "awaited"   // effects are in the transaction, and the message waits there for jetbox.answer
+	Expired   Verdict = "expired"   // the handler was not called, because the job's expiry time had passed
 )
 
 // Outcome is the result of running a message in a test.
@@ -63,7 +64,7 @@ func Try(ctx context.Context, tx pgx.Tx, consumer string, h Handler, m *nats.Msg
 	}
 	var done, awaited []*delivery.Delivery
 	switch d.Conclude(); d.Outcome.Kind {
-	case delivery.Succeeded, delivery.Declined:
+	case delivery.Succeeded, delivery.Declined, delivery.Expired:
 		done = ds
 	case delivery.Awaiting:
 		awaited = ds
@@ -86,6 +87,8 @@ func outcomeOf(d *delivery.Delivery) Outcome {
 		o = Outcome{Verdict: Duplicate}
 	case delivery.Awaiting:
 		o.Verdict = Awaited
+	case delivery.Expired:
+		o.Verdict = Expired
 	case delivery.Dead:
 		o.Verdict = Dead
 	case delivery.Snoozed:

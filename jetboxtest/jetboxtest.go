@@ -19,6 +19,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
 // DB is a *pgxpool.Pool, a *pgx.Conn or a pgx.Tx. For database/sql, pass jetbox.SQL(tx), where tx is a transaction of the
@@ -37,6 +38,8 @@ type Message[T any] struct {
 	Headers map[string]string
 	Payload T
 	RunAt   time.Time // zero unless the message is scheduled
+
+	ExpiresAt time.Time // zero unless the message has an expiry time
 }
 
 // Enqueued returns the messages of subject that are visible in db and have not been processed yet, including scheduled ones. They
@@ -53,6 +56,9 @@ func Enqueued[T any](t testing.TB, db DB, subject jetbox.Subject[T]) []Message[T
 		m := Message[T]{ID: r.ID, Key: r.Key, Headers: r.Headers}
 		if r.RunAt != nil {
 			m.RunAt = *r.RunAt
+		}
+		if text, ok := r.Headers[wire.ExpiresAtHeader]; ok {
+			check(t, m.ExpiresAt.UnmarshalText([]byte(text)))
 		}
 		if raw, ok := any(&m.Payload).(*[]byte); ok {
 			*raw = r.Body

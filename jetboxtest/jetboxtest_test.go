@@ -266,3 +266,15 @@ func TestRun_WorksInADatabaseThatNoDaemonHasUsedForWeeks(t *testing.T) {
 	enqueue(t, tx, first.Message(1))
 	want(t, jetboxtest.Run(t, tx, jetboxtest.Options{}, inbox.OnTx(first, double)), "jobs.first done 1 2")
 }
+
+func TestRun_ExpiresALateJobWithoutItsNextStep(t *testing.T) {
+	t.Parallel()
+	tx, late := begin(t), time.Now().Add(-time.Second)
+	enqueue(t, tx, jetbox.Message{Subject: string(first), Payload: 1, ExpiresAt: late})
+	if got := jetboxtest.RequireEnqueued(t, tx, first).ExpiresAt; !got.Equal(late) {
+		t.Errorf("ExpiresAt = %v, want %v", got, late)
+	}
+	enqueue(t, tx, jetbox.Message{Subject: string(first), Payload: 2, ExpiresAt: late.Add(time.Hour)})
+	results := jetboxtest.Run(t, tx, jetboxtest.Options{}, inbox.HandleTx(string(first), double).Then(string(second)), inbox.HandleTx(string(second), double))
+	want(t, results, "jobs.first expired 1", "jobs.first done 1 4", "jobs.second done 1 8")
+}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
@@ -178,5 +179,49 @@ worker: {handlers: [{subject: PREFIX.*, exec: [grep, fixed]}]}`)
 	wantAll(t, "list --payload", succeed(t, i.with(nil), "list", "--all", "--payload", "to=fixed"), ids...)
 	if n := one[int](t, i.db, `SELECT count(*) FROM jetbox.operator_action WHERE details @> '{"payload_changed": true}' AND details::text !~ 'fixed|wrong'`); n != 2 {
 		t.Errorf("%d audit entries record the change without a payload, want 2", n)
+	}
+}
+
+func TestErrors_IncludeRecoveredJobsForAPeriod(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	i := install(t, "worker: {retry_delay: 10ms, handlers: [{subject: PREFIX.book, sql: public.book}]}")
+	execute(t, i.db, `CREATE FUNCTION public.book(m jetbox.message) RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+		IF m.attempt < 3 THEN RAISE 'ledger % is closed', m.payload; END IF; END $$`)
+	i.enqueueOn(t, "book", "1")
+	id := i.enqueueOn(t, "book", "2")
+	i.work(t)
+	i.awaitEnds(t, 2)
+	wantAll(t, "show", succeed(t, i.with(nil), "show", id), "is done", "attempt 1 by worker: ERROR: ledger 2 is closed", "attempt 2 by worker")
+	wantAll(t, "errors", succeed(t, i.with(nil), "errors", "--since", "1h", "--json"), `"state":"done"`, `"type":"SQLSTATE P0001"`, `"jobs":2`)
+	for _, args := range [][]string{{"errors"}, {"errors", "--since", "2h", "--until", "1h"}} {
+		if out := succeed(t, i.with(nil), args...); strings.Contains(out, "ledger") {
+			t.Errorf("%s lists a job that has succeeded:\n%s", args, out)
+		}
+	}
+}
+
+func TestSend_SetsAnExpiryTimeThatShowAndTailReport(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	i := install(t, "worker: {handlers: [{subject: PREFIX.code, exec: ['true']}]}")
+	succeed(t, i.with(nil), "send", i.prefix+".code", "1", "--expires-in", "1ms")
+	conn, err := i.db.Acquire(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Release()
+	tail, err := message.NewTail(t.Context(), conn.Conn(), "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	i.work(t)
+	i.awaitEnds(t, 1)
+	wantAll(t, "show", succeed(t, i.with(nil), "show", one[string](t, i.db, `SELECT message_id::text FROM jetbox.inbox`)), "is expired", "its expiry time had passed")
+	if events, err := tail.Next(t.Context()); err != nil || !slices.ContainsFunc(events, func(p message.Passing) bool { return p.What == message.Expired }) {
+		t.Errorf("tail reports %v, %v, want an expired job", events, err)
+	}
+	if code, _, stderr := invoke(t, i.with(nil), "send", i.prefix+".code", "1", "--in", "1h", "--expires-in", "1m"); code == exitOK || !strings.Contains(stderr, "before it is due") {
+		t.Errorf("a job that expires before it is due = %d %s, want a refusal", code, stderr)
 	}
 }

@@ -67,18 +67,26 @@ func searched(page message.Found) string {
 
 func jobRow(j message.ListedJob) string {
 	attempts := strconv.Itoa(j.Attempts)
-	if j.State == jobfilter.Done || j.State == jobfilter.Cancelled { // the attempt count is not kept once a job has succeeded or been cancelled
+	if j.Attempts == 0 && (j.State == jobfilter.Done || j.State == jobfilter.Cancelled) { // earlier releases did not keep the count
 		attempts = "-"
 	}
 	return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s", j.ID, harmless(j.Subject), harmless(j.Key), j.State, clock(&j.EnqueuedAt), attempts, harmless(j.Error),
 		harmless(j.Preview))
 }
 
-type errorsCommand struct{ operatorFlags }
+type errorsCommand struct {
+	operatorFlags
+	Since *string `placeholder:"TIME" help:"Also include finished jobs that failed at or after this time, such as 2026-11-22T10:00:00Z, or 12h for twelve hours ago."`
+	Until *string `placeholder:"TIME" help:"Also include finished jobs that failed before this time, in the same format as --since."`
+}
 
 func (c errorsCommand) Run(ctx context.Context, w console) error {
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
-		groups, err := deadletter.ErrorGroups(ctx, conn)
+		period, err := contentFlags{Since: c.Since, Until: c.Until}.filter(ctx, conn)
+		if err != nil {
+			return err
+		}
+		groups, err := deadletter.ErrorGroups(ctx, conn, period.Since, period.Until)
 		if err != nil {
 			return err
 		}

@@ -24,13 +24,14 @@ import (
 
 type sendCommand struct {
 	operatorFlags
-	Subject string            `arg:"" help:"The subject, such as jobs.email."`
-	Payload string            `arg:"" help:"The payload: JSON, @FILE to read a file, or - to read stdin."`
-	Key     string            `help:"On an ordered subject, jobs with the same key run in order."`
-	Header  map[string]string `mapsep:"none" help:"A header as NAME=VALUE. The flag may be repeated."`
-	In      time.Duration     `help:"Delay the job by this duration, such as 90s."`
-	Unique  uniqueFlags       `embed:"" prefix:"unique-"`
-	Wait    time.Duration     `help:"Wait up to this long for the job to be processed, and show its result. The exit code is 1 if it does not succeed in time."`
+	Subject   string            `arg:"" help:"The subject, such as jobs.email."`
+	Payload   string            `arg:"" help:"The payload: JSON, @FILE to read a file, or - to read stdin."`
+	Key       string            `help:"On an ordered subject, jobs with the same key run in order."`
+	Header    map[string]string `mapsep:"none" help:"A header as NAME=VALUE. The flag may be repeated."`
+	In        time.Duration     `help:"Delay the job by this duration, such as 90s."`
+	ExpiresIn *time.Duration    `placeholder:"DURATION" help:"Start no attempt later than this from now, such as 10m. The job then ends as expired."`
+	Unique    uniqueFlags       `embed:"" prefix:"unique-"`
+	Wait      time.Duration     `help:"Wait up to this long for the job to be processed, and show its result. The exit code is 1 if it does not succeed in time."`
 }
 
 // uniqueFlags leave out a message while another one like it waits.
@@ -47,6 +48,9 @@ func (c sendCommand) Run(ctx context.Context, w console) error {
 	}
 	if c.In < 0 {
 		return mistakes{fmt.Errorf("--in %s is negative", c.In)}
+	}
+	if c.ExpiresIn != nil && *c.ExpiresIn <= c.In {
+		return mistakes{fmt.Errorf("with --expires-in %s, the job would expire before it is due: use a duration longer than %s", *c.ExpiresIn, c.In)}
 	}
 	if c.Wait < 0 {
 		return mistakes{fmt.Errorf("--wait %s is negative", c.Wait)}
@@ -80,6 +84,9 @@ func (c sendCommand) enqueue(ctx context.Context, conn *pgx.Conn, payload json.R
 	m := outbox.Message{
 		ID: outbox.NewID(at), Subject: typed.Trim(c.Subject), Key: c.Key, Headers: c.Header, Payload: payload,
 		UniqueKey: c.Unique.Key, Wait: c.Unique.Wait, LongestWait: c.Unique.LongestWait,
+	}
+	if c.ExpiresIn != nil {
+		m.ExpiresAt = time.Now().Add(*c.ExpiresIn)
 	}
 	err := database.Transact(ctx, conn, func(tx pgx.Tx) error {
 		if c.In > 0 {

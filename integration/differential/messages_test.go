@@ -10,6 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go"
+
+	"github.com/jetboxhq/jetbox/internal/database"
 )
 
 // The final statuses that a workload can expect for its messages.
@@ -39,6 +41,7 @@ type messages struct {
 	spacing   time.Duration // added to the delay for each message
 	age       time.Duration // how far the timestamps in the message IDs are backdated
 	padding   int           // bytes added to each payload
+	expiresAt time.Time     // zero if the messages do not expire
 }
 
 // The subjects of the events that a subscription imports, and of those that are published for other services.
@@ -78,7 +81,7 @@ WITH m AS MATERIALIZED (
 ), message AS (
 	SELECT i, id, @subject::text AS subject, key, json_strip_nulls(json_build_object('name', name, 'padding', nullif(repeat('x', @padding::int), ''))) AS payload,
 		CASE WHEN @unique THEN concat(split_part(@prefix, '/', 1), key) END AS unique_key, nullif(@debounce::interval, '0') AS wait,
-		nullif(@longest::interval, '0') AS longest_wait, json_build_object('Tenant', 'acme') AS headers
+		nullif(@longest::interval, '0') AS longest_wait, json_strip_nulls(json_build_object('Tenant', 'acme', 'Job-Expires-At', @expires_at::timestamptz)) AS headers
 	FROM m
 )`
 
@@ -109,6 +112,7 @@ func send(m messages) action {
 		args := pgx.StrictNamedArgs{
 			"prefix": prefix, "subject": subject, "count": m.count, "want": m.want, "keys": m.keys, "key_names": m.keyNames, "unique": m.uniqueKey,
 			"debounce": m.debounce, "longest": m.longest, "delay": m.delay, "spacing": m.spacing, "age": m.age, "padding": m.padding,
+			"expires_at": database.Nullable(m.expiresAt),
 		}
 		switch {
 		case subject == importedSubject:

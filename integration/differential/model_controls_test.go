@@ -103,6 +103,9 @@ var controls = map[string]func(*history, *job){
 	"rule 4: a job starts while its consumer is paused": func(h *history, _ *job) { h.addEvent(pauseConsumer, 21, rule{}) },
 	"rule 4: a job starts during its pause":             func(h *history, _ *job) { h.addEvent(pause, 21, rule{}) },
 
+	"rule 1: a job expires although its time has not passed": func(_ *history, j *job) { j.seen[0].status = expired },
+	"rule 4: a job starts after its expiry time":             func(_ *history, j *job) { j.messages.expiresAt = j.runs[0].began.Add(-slack) },
+
 	"rule 4: a job starts while its cancellation is open": func(h *history, _ *job) {
 		h.addEvent(cancelInTransaction, 21, rule{})
 		h.events[0].open = during(21, 30)

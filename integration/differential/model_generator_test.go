@@ -59,7 +59,18 @@ func generate(seed uint64) script {
 		}
 	}
 	g.addVariants(s)
-	return g.addTransactions(s)
+	s = g.addTransactions(s)
+	g.addExpiry(s)
+	return s
+}
+
+// addExpiry gives some of the jobs an expiry time, which may pass while they wait, run or are retried.
+func (g *generator) addExpiry(s script) {
+	for n, i := range s {
+		if subject := i.text("subject"); i.verb() == sendJobs && (subject == "a" || subject == "b") && !i.has("unique") && !i.has("periodic") && g.chance(25) {
+			s[n] += instruction(" expires=" + oneOf(g, "-1s", "1s", "3s", "8s", "1h"))
+		}
+	}
 }
 
 // addVariants makes some handlers use "answers: in_transaction", moves some jobs, and corrects the payloads of some dead letters.

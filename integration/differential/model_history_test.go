@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -116,10 +117,10 @@ type jobViews struct {
 	show                string // empty if the job was not sampled
 }
 
-const merged = "merged"
+const merged, expired = "merged", "expired"
 
 func final(status string) bool {
-	return slices.Contains([]string{done, dead, cancelled, merged, "expired"}, status)
+	return slices.Contains([]string{done, dead, cancelled, merged, expired}, status)
 }
 
 // ending returns the job's last known status.
@@ -151,6 +152,15 @@ func (j *job) mayBeUnfinishedAt(t moment) bool {
 // expired reports whether the job was sent with an ID that was already older than the inbox's retention. No rule applies to such a job.
 func (j *job) expired() bool {
 	return j.forgotten && !slices.ContainsFunc(j.seen, func(s sighting) bool { return final(s.status) && s.status != dead })
+}
+
+// expiresAt returns the job's expiry time, or zero if it has none. A batch's final job and a further page belong to a group, but do not
+// have its headers.
+func (j *job) expiresAt() time.Time {
+	if j.members != nil || strings.HasSuffix(j.name, "+") {
+		return time.Time{}
+	}
+	return j.messages.expiresAt
 }
 
 // failsUnseen reports whether the job's handler fails in a transaction, which leaves no trace of the call.

@@ -192,6 +192,9 @@ func (p *performance) send(ctx context.Context, i instruction) error {
 		periodic: i.has("periodic"), delay: i.duration("delay"), debounce: i.duration("debounce"), longest: i.duration("longest"),
 		moved: i.has("moved"), age: i.duration("age"), padding: i.number("padding"), keyNames: strings.FieldsFunc(i.text("keys"), func(r rune) bool { return r == ',' }),
 	}
+	if i.has("expires") && !m.uniqueKey {
+		m.expiresAt = time.Now().Add(i.duration("expires"))
+	}
 	if m.periodic {
 		m = messages{label: m.label, subject: m.subject, periodic: true}
 	}

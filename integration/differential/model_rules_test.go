@@ -92,6 +92,8 @@ func wrongEnding(h *history, j *job) string {
 		return "a job is done although its handler did not finish it"
 	case ending == cancelled && !slices.ContainsFunc(h.twins(j), func(o *job) bool { return h.happened(span{min(o.sent, life.from), forever}, o, cancel, discard) }):
 		return "a job is cancelled although nobody selected it"
+	case ending == expired && (j.expiresAt().IsZero() || j.expiresAt().After(time.Now())):
+		return "a job expires although its time has not passed"
 	case ending == merged && workIsLost(h, j):
 		return "the work of a merged job is lost"
 	}
@@ -233,6 +235,9 @@ func staysCancelledOrPaused(h *history, report reporter) {
 				if e.verb == cancelInTransaction && !e.failed && e.filter.selects(j) && r.from > e.open.from+slack && r.from < e.open.to {
 					report("a job starts while its cancellation is open", j, "cancelled at", e.open.from)
 				}
+			}
+			if !j.expiresAt().IsZero() && r.began.Sub(j.expiresAt()) > slack/2+r.lag && !h.crashed(r.span) {
+				report("a job starts after its expiry time", j)
 			}
 			if before := j.runs[max(i-1, 0)]; i > 0 && before.outcome == snoozed && r.began.Sub(before.ended) < retryAfter[snoozed]-slack &&
 				(h.retriedAll.IsZero() || r.began.Before(h.retriedAll)) &&

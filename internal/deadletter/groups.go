@@ -2,17 +2,18 @@ package deadletter
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/google/uuid"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
 
 // Group is the jobs of one consumer and subject that have failed with the same type and message, ignoring numbers and IDs. The
 // message includes the beginning of an endpoint's response.
 type Group struct {
+	State    string    `json:"-"`
 	Consumer string    `json:"consumer"`
 	Subject  string    `json:"subject"`
 	Type     string    `json:"type,omitempty"`
@@ -37,20 +38,20 @@ func (g Group) Message() string {
 // groupSQL groups the rows of a common table expression named failed. It first groups by the exact reason, so that the slow regular
 // expressions run once per distinct reason.
 const groupSQL = `, exact AS MATERIALIZED (
-	SELECT consumer, subject, error_type, ` + plainLine + ` || said AS plain, ` + realReason + ` AS real,
+	SELECT state, consumer, subject, error_type, ` + plainLine + ` || said AS plain, ` + realReason + ` AS real,
 		min(response) AS low, max(response) AS high, (array_agg(response ORDER BY last DESC))[1] AS response,
 		count(*) AS letters, min(first) AS first, max(last) AS last, (array_agg(message_id ORDER BY last DESC))[1] AS example
-	FROM failed, LATERAL (SELECT ` + plainSQL + `response` + plainEnd + ` AS said OFFSET 0) r GROUP BY consumer, subject, error_type, reason, said)
-SELECT consumer, subject, error_type AS type, plain AS reason, (array_agg(real ORDER BY last DESC))[1] AS newest,
+	FROM failed, LATERAL (SELECT ` + plainSQL + `response` + plainEnd + ` AS said OFFSET 0) r GROUP BY state, consumer, subject, error_type, reason, said)
+SELECT state, consumer, subject, error_type AS type, plain AS reason, (array_agg(real ORDER BY last DESC))[1] AS newest,
 	(array_agg(response ORDER BY last DESC))[1] AS response, min(real) = max(real) AND min(low) = max(high) AS alike,
 	sum(letters)::bigint AS letters, min(first) AS first, max(last) AS last, (array_agg(example ORDER BY last DESC))[1] AS example
 FROM exact
-GROUP BY 1, 2, 3, 4
+GROUP BY 1, 2, 3, 4, 5
 ORDER BY letters DESC, last DESC
 LIMIT 1000`
 
 const deadGroupsSQL = `WITH failed AS MATERIALIZED (
-	SELECT message_id, consumer, subject, error_type, reason, ` + LastResponseSQL + ` AS response, died_at AS first, died_at AS last
+	SELECT 'dead'::text AS state, message_id, consumer, subject, error_type, reason, ` + LastResponseSQL + ` AS response, died_at AS first, died_at AS last
 	FROM (SELECT * FROM jetbox.dead_letter ORDER BY died_at DESC LIMIT nullif(@among, 0)) d WHERE` + filterSQL + `)` + groupSQL
 
 // GroupAmong is the number of dead letters that can be grouped while a user is waiting.
@@ -65,7 +66,7 @@ func Groups(ctx context.Context, db database.Querier, f Filter, among int) ([]Gr
 }
 
 const retryGroupsSQL = `WITH failed AS MATERIALIZED (
-	SELECT s.id AS message_id, f.consumer, s.subject, coalesce(f.error_type, '') AS error_type, f.first, f.failed_at AS last,
+	SELECT s.state, s.id AS message_id, f.consumer, s.subject, coalesce(f.error_type, '') AS error_type, f.first, f.failed_at AS last,
 		split_part(f.error, E'\n', 1) AS reason, ` + ResponseSQL + `f.error` + ResponseEnd + ` AS response
 	FROM jetbox.states(ARRAY (SELECT message_id FROM jetbox.failure GROUP BY message_id ORDER BY max(failed_at) DESC LIMIT 10000)) s
 	CROSS JOIN LATERAL (SELECT *, min(failed_at) OVER () AS first FROM jetbox.failure WHERE message_id = s.id ORDER BY failed_at DESC LIMIT 1) f
@@ -77,9 +78,28 @@ func RetryGroups(ctx context.Context, db database.Querier) ([]Group, error) {
 	return database.Collect[Group](ctx, db, "deadletter: group the jobs that are being retried", retryGroupsSQL)
 }
 
+// pastGroupsSQL groups finished jobs by their latest error between $1 and $2. It considers the 50,000 latest failures in that period.
+const pastGroupsSQL = `WITH recent AS MATERIALIZED (
+	SELECT DISTINCT ON (message_id, consumer) *, min(failed_at) OVER (PARTITION BY message_id, consumer) AS first FROM (
+		SELECT * FROM jetbox.past_failure
+		WHERE failed_at >= coalesce($1::timestamptz, '-infinity') AND failed_at < coalesce($2::timestamptz, 'infinity') ORDER BY failed_at DESC LIMIT 50000) f
+	ORDER BY message_id, consumer, failed_at DESC
+), failed AS MATERIALIZED (
+	SELECT ` + PastStateSQL + ` AS state, f.message_id, f.consumer, coalesce(f.job_subject, i.subject) AS subject, coalesce(f.error_type, '') AS error_type,
+		f.first, f.failed_at AS last, split_part(f.error, E'\n', 1) AS reason, ` + ResponseSQL + `f.error` + ResponseEnd + ` AS response
+	FROM recent f ` + PastEndSQL + `)` + groupSQL
+
+const (
+	// PastEndSQL joins a row f of jetbox.past_failure with i, the record of its job in the inbox.
+	PastEndSQL = `CROSS JOIN LATERAL (SELECT * FROM jetbox.inbox i WHERE i.message_id = f.message_id AND i.day = jetbox.inbox_day(f.message_id)
+		ORDER BY i.subject = '', i.consumer <> f.consumer LIMIT 1) i`
+	// PastStateSQL is the state of that job.
+	PastStateSQL = `CASE WHEN i.cancelled THEN 'cancelled' WHEN i.ended_as = 'expired' THEN 'expired' ELSE 'done' END`
+)
+
 // ErrorGroup is a [Group] in the form that the CLI and the jobs API return.
 type ErrorGroup struct {
-	State    string    `json:"state" enum:"retrying,dead"`
+	State    string    `json:"state" enum:"retrying,dead,done,cancelled,expired"`
 	Consumer string    `json:"consumer"`
 	Subject  string    `json:"subject"`
 	Type     string    `json:"type,omitempty" doc:"The type of the error, if it has one, such as KeyError, SQLSTATE 23505 or HTTP 500"`
@@ -90,20 +110,24 @@ type ErrorGroup struct {
 	Example  uuid.UUID `json:"example" doc:"The ID of the job that failed last"`
 }
 
-// ErrorGroups returns the groups of the jobs that are being retried, followed by those of the newest dead letters.
-func ErrorGroups(ctx context.Context, db database.Querier) ([]ErrorGroup, error) {
-	list := []ErrorGroup{}
-	add := func(state string, groups []Group) {
-		for _, g := range groups {
-			list = append(list, ErrorGroup{state, g.Consumer, g.Subject, g.Type, g.Message(), g.Letters, g.First, g.Last, g.Example})
-		}
-	}
-	groups, err := RetryGroups(ctx, db)
+// ErrorGroups returns the groups of the jobs that are being retried, followed by those of the newest dead letters. Unless both times
+// are zero, it appends the groups of the finished jobs that failed between them. A zero time leaves that end of the period open.
+func ErrorGroups(ctx context.Context, db database.Querier, since, until time.Time) ([]ErrorGroup, error) {
+	retrying, err := RetryGroups(ctx, db)
 	if err != nil {
 		return nil, err
 	}
-	add(jobfilter.Retrying, groups)
-	groups, err = Groups(ctx, db, Filter{}, GroupAmong)
-	add(jobfilter.Dead, groups)
+	dead, err := Groups(ctx, db, Filter{}, GroupAmong)
+	if err != nil {
+		return nil, err
+	}
+	var past []Group
+	if !since.IsZero() || !until.IsZero() {
+		past, err = database.Collect[Group](ctx, db, "deadletter: group the errors of finished jobs", pastGroupsSQL, database.Nullable(since), database.Nullable(until))
+	}
+	list := []ErrorGroup{}
+	for _, g := range slices.Concat(retrying, dead, past) {
+		list = append(list, ErrorGroup{g.State, g.Consumer, g.Subject, g.Type, g.Message(), g.Letters, g.First, g.Last, g.Example})
+	}
 	return list, err
 }

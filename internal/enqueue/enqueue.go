@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 	"unicode/utf8"
@@ -30,7 +31,11 @@ type Message struct {
 	UniqueKey   string
 	Wait        time.Duration
 	LongestWait time.Duration
+	ExpiresAt   time.Time
 }
+
+// ExpiresAtHeader is the header for Message.ExpiresAt. It equals wire.ExpiresAtHeader, whose package depends on NATS.
+const ExpiresAtHeader = "Job-Expires-At"
 
 // ErrPayload means that a message has neither or both of Payload and Bytes.
 var ErrPayload = errors.New("exactly one of Payload and Bytes is required")
@@ -103,6 +108,11 @@ func (c *Columns) Add(m Message) error {
 		if !utf8.ValidString(name) || !utf8.ValidString(value) { // encoding/json would silently replace invalid bytes
 			return fmt.Errorf("header %q is not valid UTF-8", name)
 		}
+	}
+	if !m.ExpiresAt.IsZero() {
+		headers := make(map[string]string, len(m.Headers)+1) // the caller's map must not change
+		maps.Copy(headers, m.Headers)
+		headers[ExpiresAtHeader], m.Headers = m.ExpiresAt.UTC().Format(time.RFC3339Nano), headers
 	}
 	if len(m.Headers) > 0 {
 		r.Headers, _ = json.Marshal(m.Headers) // encoding a map of strings cannot fail

@@ -78,6 +78,7 @@ type InboxEvent struct {
 	Kind      deadletter.Kind `json:"-"` // the kind of Error
 	Result    json.RawMessage `json:"result,omitempty"`
 	Cancelled bool            `json:"cancelled,omitempty"` // the message was cancelled, so the consumer skips it
+	Expired   bool            `json:"expired,omitempty"`   // the handler was not called, because it was too late
 }
 
 // ResultSQL selects the column "result". A result that is nested too deeply for Go's JSON decoder is returned as a string.
@@ -85,9 +86,11 @@ const ResultSQL = `CASE WHEN octet_length(result::text) <= 20000 OR NOT jetbox.n
 
 const eventsSQL = `
 SELECT consumer, processed_at AS at, 0 AS attempt, '' AS error, ` + ResultSQL + `,
-	cancelled IS TRUE AS cancelled, '' AS kind FROM jetbox.inbox WHERE message_id = $1 AND subject <> ''
+	cancelled IS TRUE AS cancelled, ended_as IS NOT DISTINCT FROM 'expired' AS expired, '' AS kind FROM jetbox.inbox WHERE message_id = $1 AND subject <> ''
 UNION ALL
-SELECT consumer, failed_at, attempt, error, NULL, false, kind FROM jetbox.failure WHERE message_id = $1
+SELECT consumer, failed_at, attempt, error, NULL, false, false, kind FROM jetbox.failure WHERE message_id = $1
+UNION ALL
+SELECT consumer, failed_at, attempt, error, NULL, false, false, kind FROM jetbox.past_failure WHERE message_id = $1
 ORDER BY at`
 
 // ReadInboxEvents returns a message's inbox entries and failed attempts, oldest first.
@@ -102,7 +105,7 @@ func ReadInboxEvents(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]InboxEv
 // Old rows are deleted from inbox_foreign, and new rows reuse their space, so the query can miss recent rows if that partition has
 // more than $1 pages. The column "cut" is true if the partition has earlier pages that were not read.
 const endSQL = `
-SELECT string_agg(format('SELECT message_id, consumer, subject, result, processed_at, cancelled, %1$L AS part, %3$s > 0 AS cut
+SELECT string_agg(format('SELECT message_id, consumer, subject, result, processed_at, cancelled, ended_as, %1$L AS part, %3$s > 0 AS cut
 	FROM jetbox.inbox WHERE day >= %1$L AND day < %2$L AND ctid >= ''(%3$s,0)'' AND subject <> ''''', first, after, page), ' UNION ALL ')
 FROM (
 	SELECT first, after, greatest(0, bytes / current_setting('block_size')::int - $1) AS page
@@ -133,10 +136,11 @@ type Processed struct {
 	Result      json.RawMessage `json:"result,omitempty"`
 	ProcessedAt time.Time       `json:"processed_at"`
 	Cancelled   bool            `json:"cancelled,omitempty"` // the message was cancelled, so the consumer skips it
+	Expired     bool            `json:"expired,omitempty"`   // the handler was not called, because it was too late
 }
 
 const recentSQL = `
-SELECT message_id, consumer, subject, ` + ResultSQL + `, processed_at, cancelled IS TRUE AS cancelled
+SELECT message_id, consumer, subject, ` + ResultSQL + `, processed_at, cancelled IS TRUE AS cancelled, ended_as IS NOT DISTINCT FROM 'expired' AS expired
 FROM (SELECT * FROM (%s) AS t WHERE processed_at > $1 ORDER BY processed_at DESC LIMIT $2) AS t ORDER BY processed_at DESC`
 
 // ReadRecent returns up to limit messages that were processed after the given time, newest first. It reads only the last pages

@@ -90,7 +90,7 @@ BEGIN
 			ARRAY[coalesce(said.result::text, 'null')]);
 	END IF;
 	DELETE FROM jetbox.awaited a WHERE a.message_id = id AND a.consumer = consumer_name;
-	DELETE FROM jetbox.failed_attempt f WHERE f.message_id = id AND jetbox.shares_history(consumer_name, f.consumer);
+	PERFORM jetbox.end_attempts(consumer_name, ARRAY[id]) FROM jetbox.failed_attempt f WHERE f.message_id = id LIMIT 1;
 	PERFORM jetbox.end_turns(ARRAY[id]);
 	PERFORM jetbox.end_payloads(ARRAY[id]) WHERE this.content_type = 'application/vnd.jetbox.payload';
 	RETURN ended;

@@ -72,8 +72,7 @@ BEGIN
 	PERFORM jetbox.send_again(e.id) FROM unnest(events) AS e (id)
 	WHERE EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = e.id AND w.due_at > now() AND w.due_at < 'infinity' OFFSET 0);
 	IF removed <> '{}' THEN
-		PERFORM jetbox.end_turns(removed), jetbox.announce();
-		DELETE FROM jetbox.failed_attempt f WHERE f.message_id = ANY (removed) AND f.consumer = coalesce(for_consumer, f.consumer);
+		PERFORM jetbox.end_turns(removed), jetbox.end_attempts(for_consumer, removed), jetbox.announce();
 	END IF;
 END $$;
 

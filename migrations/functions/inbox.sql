@@ -210,7 +210,7 @@ BEGIN
 	IF waits THEN
 		PERFORM jetbox.end_turns(ARRAY[this]);
 	END IF;
-	DELETE FROM jetbox.failed_attempt f WHERE f.message_id = this AND jetbox.shares_history(claim.consumer, f.consumer);
+	PERFORM jetbox.end_attempts(claim.consumer, ARRAY[this]) FROM jetbox.failed_attempt f WHERE f.message_id = this LIMIT 1;
 	RETURN claimed;
 END $$;
 

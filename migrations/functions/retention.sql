@@ -176,6 +176,7 @@ BEGIN
 		CROSS JOIN LATERAL (SELECT o.created_at FROM jetbox.outbox o WHERE ((o.id >> 24) & 7) = p.n LIMIT 1) o)) THEN NOT jetbox.is_retained(i.message_id) END;
 	DELETE FROM jetbox.postponed p WHERE p.due_at < cutoff AND NOT EXISTS (SELECT FROM jetbox.consumer c WHERE c.name = p.consumer AND c.seen_at >= cutoff);
 	DELETE FROM jetbox.failed_attempt f WHERE f.failed_at < cutoff AND NOT jetbox.is_retained(f.message_id);
+	DELETE FROM jetbox.past_failure f WHERE f.failed_at < cutoff AND NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = f.message_id OFFSET 0);
 	DELETE FROM jetbox.kept_cursor c WHERE c.kept_at < cutoff AND NOT jetbox.is_retained(c.message_id);
 	DELETE FROM jetbox.correction c WHERE c.corrected_at < cutoff AND NOT jetbox.is_retained(c.message_id);
 	DELETE FROM jetbox.run_log WHERE written_at < cutoff;

@@ -283,7 +283,7 @@ BEGIN
 		PERFORM jetbox.refund_unused(ids);
 	END IF;
 	IF EXISTS (SELECT FROM jetbox.relay_dropped) THEN -- a stream has a max_age
-		PERFORM jetbox.end_turns(ARRAY (SELECT e.id FROM jetbox.ends(ids) e WHERE e.ended_as = 'expired'));
+		PERFORM jetbox.end_turns(ARRAY (SELECT e.id FROM jetbox.ends(ids) e WHERE e.ended_as = 'expired' AND e.consumer = '$relay'));
 	END IF;
 	IF EXISTS (SELECT FROM jetbox.waiting w WHERE w.unique_key IS NOT NULL AND w.due_at IS NOT NULL) THEN -- as waiting_unique_key has it
 		WITH paused AS ( -- A paused message returns its turn and keeps its unique_key. give_turns then parks it.
@@ -307,7 +307,7 @@ BEGIN
 	END IF;
 	RETURN QUERY SELECT k.id, CASE WHEN w.id IS NOT NULL THEN w.turn_at IS NOT NULL OR w.due_at IS NOT DISTINCT FROM 'infinity' -- another consumer's dead letter
 			OR CASE WHEN k.id = ANY (finished) THEN jetbox.is_next(k.id) ELSE false END
-		ELSE k.giver <> (SELECT l.installation::text FROM jetbox.relay_lease l) OR EXISTS (SELECT FROM jetbox.ends(ARRAY[k.id]) e WHERE e.ended_as NOT IN ('expired', 'forgotten')) END,
+		ELSE k.giver <> (SELECT l.installation::text FROM jetbox.relay_lease l) OR EXISTS (SELECT FROM jetbox.ends(ARRAY[k.id]) e WHERE e.ended_as <> 'forgotten' AND (e.ended_as, e.consumer) IS DISTINCT FROM ('expired', '$relay')) END,
 		CASE WHEN w.turn_at IS NOT NULL THEN w.pattern COLLATE "default" END, w.rule_version
 	FROM unnest(ids, givers) AS k (id, giver) LEFT JOIN LATERAL (
 		SELECT w.id, w.turn_at, w.due_at, w.pattern, w.rule_version FROM jetbox.waiting w WHERE w.message_id = k.id LIMIT 1) w ON true;

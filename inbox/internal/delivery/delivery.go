@@ -69,6 +69,7 @@ type Run struct {
 	Finished  bool
 	Result    *string // the handler's result as JSON
 	Declined  bool    // the handler succeeded, but declined the request
+	TooLate   bool    // the handler was not called, because the expiry time had passed
 	Failure   error
 	Log       string  // what the handler wrote to its log
 	StoppedAt *string // the cursor that the handler saved, or nil if it saved none
@@ -77,7 +78,7 @@ type Run struct {
 
 // Finish sets the final result of d's run.
 func (d *Delivery) Finish(result *string, err error) {
-	d.Finished, d.Result, d.Failure = true, result, err
+	d.Finished, d.Result, d.Failure, d.TooLate = true, result, err, false
 }
 
 // FinishWithAnswer finishes d with the result of a committed answer. If the call has failed, its error and trace are kept for the history.
@@ -101,8 +102,8 @@ func (r *Run) LogWithTrace() string {
 // Refuse makes d a dead letter without another attempt.
 func (d *Delivery) Refuse(why error) { d.Finish(nil, verdict.Refuse(why)) }
 
-// Screen finishes a new message without calling its handler in four cases: the message's external answer has already
-// arrived, the message has no attempts left, it must wait after a crash, or the handler's circuit breaker is open.
+// Screen finishes a new message without calling its handler in five cases: the message's external answer has already
+// arrived, the message has no attempts left, it has expired, it must wait after a crash, or the handler's circuit breaker is open.
 // The history of d must have been loaded.
 func (d *Delivery) Screen() {
 	if d.State != New {
@@ -120,6 +121,7 @@ func (d *Delivery) Screen() {
 		d.Refuse(errors.New(verdict.Line(d.LastError, MaxReason)))
 	case d.HadLastAttempt():
 		d.Refuse(fmt.Errorf("%s failed; the last error was: %s", words.Count(int64(d.Attempt-1), "attempt", "attempts"), verdict.Line(d.LastError, MaxReason)))
+	case d.ExpireIfLate():
 	case d.LastKind == deadletter.Crashed && d.Attempt != d.Scheduled && d.Handler.Limits.GiveUpAfter > 0 && !d.Noted && !d.Answered:
 		d.Finish(nil, ErrCrashed)
 	case d.DeferIfLocked():

@@ -36,6 +36,7 @@ const (
 	Superseded       // the message is waiting in Postgres, so this copy is not needed
 	Returned         // this worker cannot run the message now, so NATS redelivers it after Delay
 	Paused           // the message waits in Postgres until its subject is resumed or has a handler, and no attempt is counted
+	Expired          // the message ends without another attempt, because its expiry time has passed
 )
 
 const (
@@ -84,6 +85,8 @@ func Decide(h *History, r *Run, l Limits, backoff verdict.RetryDelay) Outcome {
 		return Outcome{Kind: Returned, Delay: max(AskAgain, h.DueIn)}
 	case h.State == OnHold:
 		return Outcome{Kind: Paused, Delay: LongDelay}
+	case r.TooLate && (!h.Answered || l.AnswerWithin == 0): // an answer shows that the work was started in time
+		return Outcome{Kind: Expired}
 	case r.Failure == nil && r.Declined:
 		return Outcome{Kind: Declined}
 	case r.Failure == nil && l.AnswerWithin == 0:
@@ -140,6 +143,9 @@ func (d *Delivery) Conclude() {
 		return
 	}
 	d.Outcome = Decide(&d.History, &d.Run, d.Handler.Limits, d.Handler.Judge.RetryDelay)
+	if k := d.Outcome.Kind; k == Retry || k == Deferred || k == Snoozed {
+		d.wakeAtExpiry()
+	}
 	if d.BehindSuspect { // only one of the waiting suspects can run next, so spread them out
 		d.Outcome.Delay = AskAgain + rand.N(LongDelay)
 	}
@@ -156,6 +162,7 @@ const (
 	OutcomeDuplicate = "duplicate"
 	OutcomeRetry     = "retry"
 	OutcomeDead      = "dead"
+	OutcomeExpired   = "expired"
 	OutcomeReturned  = "returned"
 )
 
@@ -170,6 +177,8 @@ func (k Kind) Label() string {
 		return OutcomeRetry
 	case Dead:
 		return OutcomeDead
+	case Expired:
+		return OutcomeExpired
 	default:
 		return OutcomeReturned
 	}

@@ -19,7 +19,10 @@ const truncatedSize = 100_000
 
 // NextStep returns the subject of the step that follows if d is done, or "" if there is none.
 func (d *Delivery) NextStep() string {
-	if d.Declined {
+	switch {
+	case d.TooLate:
+		return ""
+	case d.Declined:
 		return d.Handler.OnDeclined
 	}
 	return d.Handler.Then

@@ -13,7 +13,7 @@ import (
 )
 
 // notInherited matches the headers that describe one message or its body, and those that the outbox reserves.
-var notInherited = regexp.MustCompile(`(?i)^(content-.*|(repr-)?digest|etag|ce-.*|scheduled-at|trace(parent|state)|status|description)$`)
+var notInherited = regexp.MustCompile(`(?i)^(content-.*|(repr-)?digest|etag|ce-.*|scheduled-at|job-expires-at|trace(parent|state)|status|description)$`)
 
 // maxHeaders is the outbox's limit for the JSON text of a message's headers.
 const maxHeaders = 8192

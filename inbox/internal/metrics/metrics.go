@@ -39,9 +39,9 @@ func New(to prometheus.Registerer, stream, consumer string) (*Metrics, error) {
 	m := &Metrics{
 		processed: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "inbox_processed_messages_total",
-			Help: "Number of finished deliveries. The outcome label is committed, duplicate (already done), retry (failed), dead, or returned " +
-				"(the worker was stopping, or Postgres was unavailable). The subject label is the handler's pattern, or empty if no handler " +
-				"matches.",
+			Help: "Number of finished deliveries. The outcome label is committed, duplicate (already done), retry (failed), dead, expired, or " +
+				"returned (the worker was stopping, or Postgres was unavailable). The subject label is the handler's pattern, or empty if no " +
+				"handler matches.",
 		}, []string{"subject", "outcome"}),
 		duration: prometheus.NewHistogram(doubling("inbox_process_duration_seconds",
 			"Time from the start of a transaction's handlers to its commit.", 0.001, 16)),

@@ -47,7 +47,7 @@ func (p *Processor) followChain(ctx context.Context, first *delivery.Delivery) e
 		p.Broker.Redeliver(ctx, first, delivery.OutcomeReturned, 0)
 		return nil
 	}
-	p.Broker.Ack(ctx, first, delivery.OutcomeCommitted)
+	p.Broker.Ack(ctx, first, first.Outcome.Kind.Label())
 	return nil
 }
 
@@ -145,7 +145,7 @@ func (p *Processor) attempt(ctx context.Context, d *delivery.Delivery) (unlist f
 	if err := p.finishIfAnswered(ctx, d); err != nil {
 		return unlist, err
 	}
-	if d.RunsOutside() {
+	if d.RunsOutside() && !d.ExpireIfLate() { // d may have been passed its turn, or have waited for memory, since it was screened
 		if unlist, err = p.callOutside(ctx, d); err != nil {
 			return unlist, err
 		}

@@ -63,7 +63,7 @@ func mayMissAnswer(d *delivery.Delivery) bool {
 	switch {
 	case d.Failure != nil:
 		return wasAttempted(d) && d.Handler != nil && !d.Handler.Outside && !d.AnswersLater() && (hasFailed(d) || d.Called && !d.AnswerRaced)
-	case d.Handler.Outside:
+	case d.Handler.Outside, d.TooLate:
 		return !d.Answered
 	default:
 		return !d.Finished && !d.SelfAnswers

@@ -41,7 +41,7 @@ func newSettlement(ds []*delivery.Delivery) *settlement {
 	for _, d := range ds {
 		d.Conclude()
 		switch d.Outcome.Kind {
-		case delivery.Succeeded, delivery.Declined:
+		case delivery.Succeeded, delivery.Declined, delivery.Expired:
 			s.done, s.ack = append(s.done, d), append(s.ack, d)
 		case delivery.Awaiting:
 			s.awaiting, s.ack = append(s.awaiting, d), append(s.ack, d)
@@ -110,6 +110,7 @@ func (p *Processor) queueWrites(b *pgx.Batch, s *settlement, attempts map[*deliv
 	p.updateLeftovers(b, s)
 	p.Inbox.TakeSteps(b, s.done, s.dead, attempts)
 	p.Inbox.EndPayloads(b, s.done)
+	p.Inbox.RefundTokens(b, s.done)
 	p.releaseTurns(b, s)
 	p.Inbox.ScheduleRetries(b, s.retried, s.parked)
 	p.Inbox.RefundTokens(b, s.nak)
@@ -146,7 +147,7 @@ func (p *Processor) recordEnds(b *pgx.Batch, s *settlement) {
 // cursors and postponed copies. These statements are independent of each other.
 func (p *Processor) updateLeftovers(b *pgx.Batch, s *settlement) {
 	ended := slices.Concat(s.earlier, s.done, s.dead)
-	p.Inbox.Forget(b, ended)
+	p.Inbox.EndAttempts(b, ended)
 	p.Inbox.ForgetAnswers(b, s.done, s.dead)
 	p.Inbox.KeepLogs(b, s.succeeded, s.failed)
 	p.Inbox.EndPostponed(b, append(ended, s.awaiting...))
@@ -171,9 +172,10 @@ func (p *Processor) settle(ctx context.Context, s *settlement, took time.Duratio
 	if s.writes() { // a transaction without writes commits even on a read-only server, so it does not show that an outage is over
 		p.Postgres.NoteOutage(nil)
 	}
-	p.Metrics.Committed(s.succeeded, took)
-	p.Metrics.History.Count(slices.Concat(s.succeeded, s.failed))
-	for _, d := range s.succeeded {
+	ran := delivery.Those(s.succeeded, func(d *delivery.Delivery) bool { return !d.TooLate }) // expiry says nothing about a handler's health
+	p.Metrics.Committed(ran, took)
+	p.Metrics.History.Count(slices.Concat(ran, s.failed))
+	for _, d := range ran {
 		d.Handler.Judge.Done(d.Env.Key)
 		if d.LateError != "" {
 			p.Log.LogAttrs(ctx, slog.LevelWarn, "handler failed after its job was committed, so the job is done and will not be retried", d.Attrs(errors.New(d.LateError))...)
@@ -184,7 +186,7 @@ func (p *Processor) settle(ctx context.Context, s *settlement, took time.Duratio
 	}
 	for _, d := range slices.Concat(s.ack, s.nak) {
 		if d.Handler != nil {
-			d.Handler.Skips.Record(d.State != delivery.New)
+			d.Handler.Skips.Record(d.State != delivery.New || d.TooLate)
 		}
 	}
 	for _, d := range s.ack {

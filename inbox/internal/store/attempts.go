@@ -103,11 +103,17 @@ func (s Store) RemoveAttempt(b *pgx.Batch, d *delivery.Delivery) {
 	b.Queue(removeAttemptSQL, d.ID(), s.Consumer, d.Attempt)
 }
 
-const forgetSQL = `DELETE FROM jetbox.failed_attempt WHERE message_id = ANY ($2::uuid[]) AND jetbox.shares_history($1, consumer)`
+const endAttemptsSQL = `SELECT jetbox.end_attempts($1, $2)`
 
-// Forget removes the failed attempts of ds, which must be finished messages.
-func (s Store) Forget(b *pgx.Batch, ds []*delivery.Delivery) {
-	if ds = delivery.Those(ds, (*delivery.Delivery).OnRecord); len(ds) > 0 {
-		b.Queue(forgetSQL, s.Consumer, delivery.IDs(ds))
+// EndAttempts moves the failed attempts of ds, which must be finished messages, to jetbox.past_failure.
+func (s Store) EndAttempts(b *pgx.Batch, ds []*delivery.Delivery) {
+	if ds = delivery.Those(ds, (*delivery.Delivery).OnRecord); len(ds) == 0 {
+		return
 	}
+	for _, d := range ds {
+		if d.Noted {
+			s.RemoveAttempt(b, d) // it did not crash after all
+		}
+	}
+	b.Queue(endAttemptsSQL, s.Consumer, delivery.IDs(ds))
 }

@@ -58,7 +58,7 @@ func idDay(d *delivery.Delivery) pgtype.Date {
 	return pgtype.Date{InfinityModifier: pgtype.NegativeInfinity, Valid: true}
 }
 
-var declined = "declined"
+var declined, expired = "declined", "expired"
 
 // sharedSQL records messages as processed on behalf of other consumers of the work queue. Another consumer may still be
 // running such a message if the message's subject belonged to that consumer until recently. With this record, only one
@@ -74,7 +74,10 @@ func (s Store) Record(b *pgx.Batch, ds []*delivery.Delivery, unanswered ...*deli
 	ds = slices.SortedFunc(slices.Values(ds), func(a, b *delivery.Delivery) int { return bytes.Compare(a.Env.ID[:], b.Env.ID[:]) })
 	results := delivery.Column(ds, func(d *delivery.Delivery) *string { return d.Result })
 	ends := delivery.Column(ds, func(d *delivery.Delivery) *string {
-		if d.Declined {
+		switch {
+		case d.TooLate:
+			return &expired
+		case d.Declined:
 			return &declined
 		}
 		return nil

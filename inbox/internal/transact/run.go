@@ -40,8 +40,8 @@ func (t *Transaction) hasRoomFor(h *delivery.Handler) bool {
 	return !t.full && t.savepoints+1 < delivery.MaxSavepoints && t.changed == isolation.None && (!t.called || h.Isolation.Scope() == isolation.None)
 }
 
-// admit returns ds without the prefetched successors of messages that have failed or are blocked. It also defers and omits the
-// messages that would probably wait for a lock.
+// admit returns ds without the prefetched successors of messages that have failed or are blocked. It also finishes and omits the
+// messages that have expired, or would probably wait for a lock.
 func (t *Transaction) admit(ds []*delivery.Delivery) []*delivery.Delivery {
 	admitted := make([]*delivery.Delivery, 0, len(ds))
 	for _, d := range ds {
@@ -49,7 +49,7 @@ func (t *Transaction) admit(ds []*delivery.Delivery) []*delivery.Delivery {
 		case d.Head != nil && slices.ContainsFunc(t.failed, func(f *delivery.Delivery) bool {
 			return f.Position < d.Position && (d.Env.Key != "" && f.Env.Key == d.Env.Key || f.Alone && cmp.Or(f.Head, f) == d.Head)
 		}):
-		case d.DeferIfLocked():
+		case d.ExpireIfLate(), d.DeferIfLocked():
 			t.finish(d)
 		default:
 			admitted = append(admitted, d)

@@ -164,7 +164,7 @@ func (t *Transaction) begin(ctx context.Context, inbox store.Store, ds []*delive
 // committing or rolling back tx.
 func RunIn(ctx context.Context, tx pgx.Tx, d *delivery.Delivery) error {
 	t := &Transaction{Tx: tx, Mode: Alone, calls: &call.Calls{}, fresh: true}
-	if d.RunsOutside() {
+	if d.RunsOutside() && !d.ExpireIfLate() {
 		t.calls.RunOutside(ctx, context.Background(), d)
 	}
 	return t.Run(ctx, t.Triage([]*delivery.Delivery{d}), nil)

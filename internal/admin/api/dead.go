@@ -82,16 +82,21 @@ func (a *API) listDead(ctx context.Context, in *listDeadInput) (*listDeadOutput,
 	return out, err
 }
 
+type listErrorsInput struct {
+	Since time.Time `query:"since" doc:"Also include finished jobs that failed at or after this time"`
+	Until time.Time `query:"until" doc:"Also include finished jobs that failed before this time"`
+}
+
 type listErrorsOutput struct {
 	Body struct {
 		Groups []deadletter.ErrorGroup `json:"groups"`
 	}
 }
 
-func (a *API) listErrors(ctx context.Context, _ *struct{}) (*listErrorsOutput, error) {
+func (a *API) listErrors(ctx context.Context, in *listErrorsInput) (*listErrorsOutput, error) {
 	out := &listErrorsOutput{}
 	return out, a.search(ctx, jobfilter.Filter{}, func() (err error) {
-		out.Body.Groups, err = deadletter.ErrorGroups(ctx, a.db)
+		out.Body.Groups, err = deadletter.ErrorGroups(ctx, a.db, in.Since, in.Until)
 		return err
 	})
 }

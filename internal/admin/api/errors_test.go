@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/jetboxhq/jetbox/internal/admin/api"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 func TestLists_PreviewPayloadsOnlyForClientsThatMayReadThem(t *testing.T) {
@@ -35,6 +36,34 @@ func TestErrors_ListsGroups(t *testing.T) {
 	for _, want := range []string{`"state":"retrying"`, `"type":"KeyError","message":"no order 2","jobs":2`, `"state":"dead"`} {
 		if a.code != 200 || !strings.Contains(a.body, want) {
 			t.Errorf("GET = %d %s, want %s", a.code, a.body, want)
+		}
+	}
+}
+
+func TestErrors_IncludeFinishedJobsOnlyForAPeriod(t *testing.T) {
+	t.Parallel()
+	s := open(t)
+	id := s.post(job)
+	s.execute(`SELECT jetbox.fail('worker', $1, 'jobs.a', 'no luck', '1', '{}'), jetbox.claim('worker', $1, 'jobs.a')`, id)
+	for path, want := range map[string]bool{
+		"/jobs/" + id: true, "/jobs/errors?since=2020-01-01T00:00:00Z": true, "/jobs/errors?until=2020-01-01T00:00:00Z": false, "/jobs/errors": false,
+	} {
+		if a := s.do("GET", path, ""); a.code != 200 || strings.Contains(a.body, "no luck") != want {
+			t.Errorf("GET %s = %d %s, want the error: %t", path, a.code, a.body, want)
+		}
+	}
+}
+
+func TestCreate_SetsOrRefusesAnExpiryTime(t *testing.T) {
+	t.Parallel()
+	s := open(t)
+	s.post(`{"subject": "jobs.a", "payload": 1, "expires_at": "2030-01-31T10:00:00+01:00"}`)
+	if got := testenv.Value[string](t, s.db, `SELECT headers ->> 'Job-Expires-At' FROM jetbox.outbox`); got != "2030-01-31T09:00:00Z" {
+		t.Errorf("the header is %q, want the time in UTC", got)
+	}
+	for _, fields := range []string{`"expires_at": "tomorrow"`, `"expires_at": "2030-01-31T09:00:00Z", "unique_key": "u"`} {
+		if a := s.do("POST", "/jobs", `{"subject": "jobs.a", "payload": 1, `+fields+`}`); a.code/100 != 4 || !strings.Contains(a.body, "expire") {
+			t.Errorf("POST with %s = %d %s, want a refusal", fields, a.code, a.body)
 		}
 	}
 }

@@ -44,6 +44,8 @@ type BatchJob struct {
 	UniqueKey   *string `json:"unique_key,omitempty" minLength:"1" maxLength:"200" doc:"While a job with this key and subject is waiting to run, later jobs are merged into it. Cancelling that job also cancels the merged jobs."`
 	Wait        span    `json:"wait,omitempty" example:"30s" doc:"How long a job with a unique_key waits for other jobs to be merged into it. The maximum is 168h."`
 	LongestWait span    `json:"longest_wait,omitempty" example:"5m" doc:"Enables debouncing: each later job replaces the payload and restarts the wait. This field limits the total wait, measured from the first job."`
+
+	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"No attempt starts after this time, and the job then ends as expired. It cannot be combined with unique_key."`
 }
 
 // Batch is the body of POST /batches.
@@ -179,6 +181,9 @@ func (a *API) messageOf(j BatchJob, place string) (outbox.Message, error) {
 	}
 	if j.UniqueKey != nil {
 		m.UniqueKey = *j.UniqueKey
+	}
+	if j.ExpiresAt != nil {
+		m.ExpiresAt = *j.ExpiresAt
 	}
 	wrong := func(field, rule string) (outbox.Message, error) {
 		return m, problem(http.StatusUnprocessableEntity, "job_refused", field+" "+rule).at(place+"/"+field, field+" "+rule)

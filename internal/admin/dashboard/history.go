@@ -10,7 +10,9 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/history"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
@@ -51,21 +53,27 @@ type failedJob struct {
 	ID             uuid.UUID
 	Subject, Error string
 	At             time.Time
-	Dead           bool
+	State          string
 }
 
-// failedSQL lists the jobs that failed between $1 and $2. A job's failed attempts are deleted when it succeeds, and move to
-// its dead letter when it dies.
+// Badge returns the label for the job's state.
+func (j failedJob) Badge() message.Badge { return message.Status{State: j.State}.Badge() }
+
+// failedSQL lists the jobs that failed between $1 and $2. When a job ends, its failed attempts move to its dead letter or to
+// jetbox.past_failure.
 const failedSQL = `
-SELECT id, subject, jetbox.shorten(split_part(error, E'\n', 1), 200) AS error, at, dead FROM (
+SELECT id, subject, jetbox.shorten(split_part(error, E'\n', 1), 200) AS error, at, state FROM (
 	SELECT DISTINCT ON (id) * FROM (
-		SELECT message_id, coalesce(job_subject, ''), error, failed_at, false FROM jetbox.failure WHERE failed_at >= $1 AND failed_at < $2
+		SELECT message_id, coalesce(job_subject, ''), error, failed_at, 'retrying' FROM jetbox.failure WHERE failed_at >= $1 AND failed_at < $2
 		UNION ALL
-		SELECT message_id, subject, reason, died_at, true FROM jetbox.dead_letter WHERE died_at >= $1 AND died_at < $2
+		(SELECT f.message_id, i.subject, f.error, f.failed_at, ` + deadletter.PastStateSQL + ` FROM jetbox.past_failure f ` + deadletter.PastEndSQL + `
+		WHERE f.failed_at >= $1 AND f.failed_at < $2 AND coalesce(f.job_subject ~ $3, true) ORDER BY f.failed_at DESC LIMIT 10 * $4) -- at most ten for each job
 		UNION ALL
-		SELECT message_id, subject, e.error, e.at, true FROM jetbox.dead_letter, jsonb_to_recordset(errors) AS e (error text, at timestamptz)
+		SELECT message_id, subject, reason, died_at, 'dead' FROM jetbox.dead_letter WHERE died_at >= $1 AND died_at < $2
+		UNION ALL
+		SELECT message_id, subject, e.error, e.at, 'dead' FROM jetbox.dead_letter, jsonb_to_recordset(errors) AS e (error text, at timestamptz)
 		WHERE died_at >= $2 AND e.at >= $1 AND e.at < $2
-	) AS f (id, subject, error, at, dead) WHERE subject ~ $3 ORDER BY id, at DESC
+	) AS f (id, subject, error, at, state) WHERE subject ~ $3 ORDER BY id, at DESC
 ) latest ORDER BY at DESC LIMIT $4`
 
 func (d *Dashboard) history(v *visit, f holdups.Facts) (_ answer, err error) {

@@ -3,6 +3,7 @@ package dashboard_test
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"strings"
@@ -169,4 +170,24 @@ func exploreTheCharts(t *testing.T, i *installation, b *browser) {
 	testenv.Eventually(t, "the value under the pointer", func() bool { return shown() == "34 done" })
 	b.click("Show the charts as a table")
 	b.see("\t34\t0\t0\t0\t-\t-\t-\t-\n")
+}
+
+func findTheErrorsOfRecoveredJobs(t *testing.T, i *installation, b *browser) {
+	i.relay()
+	stop := i.worker(inbox.Handle("jobs.book", func(_ context.Context, m inbox.Message[int]) (int, error) {
+		if m.Attempt == 1 {
+			return 0, inbox.RetryAfter(time.Millisecond, errors.New("the ledger is closed"))
+		}
+		return m.Payload, nil
+	}))
+	i.until(i.enqueue("jobs.book", "1"), "done")
+	stop() // the worker writes its counts
+	at := query[time.Time](i, `SELECT date_bin('15 minutes', failed_at, 'epoch') FROM jetbox.past_failure`)
+
+	b.visit(i.url + "/history")
+	b.see("Handlers in the last day")
+	run(b, chromedp.Click(fmt.Sprintf(`#chart-failed [data-key="%d"]`, at.Unix()), chromedp.ByQuery))
+	b.see("done\tthe ledger is closed")
+	b.activate("jobs.book")
+	b.see("An earlier attempt failed: the ledger is closed")
 }

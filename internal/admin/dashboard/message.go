@@ -120,6 +120,8 @@ func (p *messagePage) tell(story []message.Moment) {
 		}
 	case p.Status.Status == message.Merged:
 		p.Now, p.Why = "Merged.", "It was merged into a waiting job with the same unique key."
+	case p.Status.Status == message.Expired && *p.Consumer != deadletter.Relay:
+		p.Now, p.Why = "Expired.", "Its expiry time had passed, so no attempt was started."
 	case p.Status.Status == message.Expired:
 		p.Now, p.Why = "Expired.", "It exceeded the stream's max_age before a worker processed it."
 	case p.State == jobfilter.Published:
@@ -128,6 +130,9 @@ func (p *messagePage) tell(story []message.Moment) {
 		p.Now = "Done, with a negative result (declined)."
 	case p.Status.Status == message.Done && len(story) > 1:
 		p.Now = "Done " + words.Span(story[len(story)-1].At.Sub(story[0].At)) + " after it was enqueued."
+		if last != "" {
+			p.Why = "An earlier attempt failed: " + last
+		}
 	case p.Next.For != "":
 		p.Now, p.Due = "Waiting for "+p.Next.String()+".", p.Next.At
 		if last != "" {

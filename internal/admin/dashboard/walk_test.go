@@ -31,6 +31,7 @@ func TestDashboard_InABrowser(t *testing.T) {
 			"pauses a subject and cancels its jobs by keyboard":  pauseAndCancelByKeyboard,
 			"shows the same figures everywhere under load":       compareFiguresUnderLoad,
 			"shows a chart's values and the jobs of a spike":     exploreTheCharts,
+			"leads from a chart to the errors of recovered jobs": findTheErrorsOfRecoveredJobs,
 			"works by keyboard alone":                            byKeyboard,
 			"keeps a list still while somebody points at it":     pointAtAList,
 			"is accessible, in the light and in the dark":        accessible,

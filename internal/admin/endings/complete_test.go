@@ -83,6 +83,8 @@ var places = map[string]string{
 	"last_success":                           "",
 	"discard_all":                            "",
 	"discard_deleted":                        "", // tested in package migrations
+	"delete_expired":                         "",
+	"end_attempts":                           "", // tested in package migrations
 	"drop_week":                              "",
 	"unpin_ids":                              "",
 	"job_status":                             "",

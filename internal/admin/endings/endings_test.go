@@ -76,11 +76,11 @@ func (l *lab) cells() (cells []*cell) {
 	for way := range ways {
 		for name, w := range waiters {
 			c := &cell{way: way, waiter: name, subject: l.subject(way, name)}
-			if w.repeats && slices.Contains([]string{"merged", "outdated"}, way) ||
+			if w.repeats && slices.Contains([]string{"merged", "outdated"}, way) || (w.repeats || w.unique) && ways[way].expiresIn != 0 ||
 				w.services && slices.Contains([]string{"expired", "untaken", "claimed", "failed", "retried in a named queue"}, way) {
 				// These combinations are impossible. The runs of a cron schedule cannot be merged or outdated, because they get new IDs
-				// and have no unique_key. The outcomes in the second list need a stream or a consumer that the two services
-				// in this test do not use.
+				// and have no unique_key. Neither they nor unique jobs can have an expiry time. The outcomes in the second list need
+				// a stream or a consumer that the two services in this test do not use.
 				continue
 			}
 			if rule := w.rule; rule != (outbox.Rule{}) {
@@ -162,9 +162,10 @@ func firsts(cells []*cell) (ids []uuid.UUID) {
 
 // enqueueSQL enqueues a message. If $1 is true, its ID is a month old, which exceeds the inbox retention.
 const enqueueSQL = `
-INSERT INTO jetbox.outbox (message_id, subject, key, payload, unique_key, wait)
+INSERT INTO jetbox.outbox (message_id, subject, key, payload, unique_key, wait, headers)
 VALUES (CASE WHEN $1 THEN jetbox.uuidv7_at(now() - interval '30 days') ELSE jetbox.uuidv7() END,
-	$2, $2, json_build_object('end', $3::bool, 'pad', repeat('x', $4)), $5, $6) RETURNING message_id`
+	$2, $2, json_build_object('end', $3::bool, 'pad', repeat('x', $4)), $5, $6,
+	CASE WHEN $3 AND $7::interval <> '0' THEN json_build_object('Job-Expires-At', now() + $7) END) RETURNING message_id`
 
 func (l *lab) enqueue(db database.DB, c *cell, end, unique bool) (id uuid.UUID) {
 	l.t.Helper()
@@ -180,7 +181,7 @@ func (l *lab) enqueue(db database.DB, c *cell, end, unique bool) (id uuid.UUID) 
 			wait = &w.wait
 		}
 	}
-	l.check(db.QueryRow(l.t.Context(), enqueueSQL, end && c.way == "outdated", c.subject, end, pad, key, wait).Scan(&id))
+	l.check(db.QueryRow(l.t.Context(), enqueueSQL, end && c.way == "outdated", c.subject, end, pad, key, wait, ways[c.way].expiresIn).Scan(&id))
 	return id
 }
 

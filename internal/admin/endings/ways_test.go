@@ -20,6 +20,8 @@ type way struct {
 	step   string // the expected follow-up messages, separated by spaces: "then", "no" or "dead"; empty if there are none
 	limits inbox.Limits
 	queue  string // the named queue of its handler
+	// expiresIn, unless it is zero, gives the message an expiry time.
+	expiresIn time.Duration
 	// attempt is the handler's behavior for the message. If it is nil, the handler succeeds.
 	attempt func(ctx context.Context, l *lab, m inbox.Message[payload]) error
 	// before is applied to the published message while no worker is running, and during is applied while the workers are
@@ -54,6 +56,8 @@ var ways = map[string]way{
 	"retried in a named queue": {status: message.Done, step: "then", attempt: failFirstForLong, queue: "bulk"},
 	"merged":                   {status: message.Merged},
 	"expired":                  {status: message.Expired}, // the message exceeds its stream's max_age
+	"too late":                 {status: message.Expired, expiresIn: -time.Second},
+	"too late for its retry":   {status: message.Expired, expiresIn: 15 * time.Second, attempt: failForAnHour},
 	"claimed":                  {status: message.Done, before: (*lab).claim},
 	// A program that uses jetbox.claim reports the failure.
 	"failed":                            {status: message.Dead, before: (*lab).fail},
@@ -84,6 +88,10 @@ func failFirstForLong(ctx context.Context, l *lab, m inbox.Message[payload]) err
 		return inbox.RetryAfter(6*time.Second, err)
 	}
 	return nil
+}
+
+func failForAnHour(context.Context, *lab, inbox.Message[payload]) error {
+	return inbox.RetryAfter(time.Hour, errDeclined)
 }
 
 func decline(ctx context.Context, _ *lab, _ inbox.Message[payload]) error {

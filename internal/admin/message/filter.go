@@ -176,7 +176,7 @@ func (q query) partlyFinishedSQL() string {
 	return `WITH event AS MATERIALIZED (
 			SELECT message_id, subject FROM (` + q.jobsSQL(`subject ~ ANY (ARRAY (`+sharedSQL+`))`) + `) o WHERE EXISTS (` + sharedSQL + `) AND ` + q.jobSQL() + `),
 		open AS (SELECT message_id FROM event EXCEPT SELECT jetbox.ended_for_all(array_agg(message_id), array_agg(subject)) FROM event)
-		SELECT e.id, event.subject FROM jetbox.ends(ARRAY (TABLE open)) e JOIN event ON event.message_id = e.id WHERE e.ended_as IN ('done', 'dead')`
+		SELECT e.id, event.subject FROM jetbox.ends(ARRAY (TABLE open)) e JOIN event ON event.message_id = e.id WHERE e.ended_as IN ('done', 'dead', 'expired')`
 }
 
 // Unfinished returns all jobs that match f and may still run. It also returns the unfinished jobs that were created by one of

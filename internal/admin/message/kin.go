@@ -24,7 +24,7 @@ type BatchProgress struct {
 	Done      int       `json:"done"`
 	Dead      int       `json:"dead"`
 	Cancelled int       `json:"cancelled"`
-	Expired   int       `json:"expired" doc:"The number of jobs that exceeded their stream's max_age"`
+	Expired   int       `json:"expired" doc:"The number of jobs that expired"`
 	CreatedAt time.Time `json:"-"`
 	CountedAt time.Time `json:"-"`
 }
@@ -60,12 +60,12 @@ const (
 	// batchSQL rechecks the dead members of open batches, because the relay notices a redrive only when all other members have ended.
 	batchSQL = `
 SELECT message_id AS id, subject, created_at, total, b.done + r.done AS done, b.dead - cardinality(m.ids) + r.dead AS dead,
-	b.cancelled + r.cancelled AS cancelled, expired, coalesce(b.ended_at, clock_timestamp()) AS counted_at
+	b.cancelled + r.cancelled AS cancelled, b.expired + r.expired AS expired, coalesce(b.ended_at, clock_timestamp()) AS counted_at
 FROM jetbox.batch b, LATERAL (
 	SELECT ARRAY (SELECT runs_as FROM jetbox.batch_member WHERE batch = b.message_id AND state = 'dead' AND batch = $1 AND b.ended_at IS NULL) AS ids OFFSET 0
 ) m, LATERAL (
 	SELECT count(*) FILTER (WHERE ended_as = 'done') AS done, count(*) FILTER (WHERE ended_as = 'dead') AS dead,
-		count(*) FILTER (WHERE ended_as = 'cancelled') AS cancelled FROM jetbox.ends(m.ids)
+		count(*) FILTER (WHERE ended_as = 'cancelled') AS cancelled, count(*) FILTER (WHERE ended_as = 'expired') AS expired FROM jetbox.ends(m.ids)
 ) r
 WHERE message_id = $1 OR message_id IN (SELECT batch FROM jetbox.batch_member WHERE message_id = $1)`
 )

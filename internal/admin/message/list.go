@@ -55,8 +55,8 @@ type ListedJob struct {
 	Key        string     `json:"key,omitempty"`
 	Status     string     `json:"status" enum:"scheduled,waiting,running,retrying,done,dead,cancelled,merged,expired" doc:"The same as state, except that a published job is reported as waiting"`
 	EnqueuedAt time.Time  `json:"enqueued_at"`
-	Attempts   int        `json:"attempts" doc:"The number of failed attempts of a job that is retrying or dead"`
-	Error      string     `json:"error,omitempty" doc:"The first line of the latest error"`
+	Attempts   int        `json:"attempts" doc:"The number of failed attempts"`
+	Error      string     `json:"error,omitempty" doc:"The first line of the latest error of a job that is retrying or dead"`
 	RunAt      *time.Time `json:"run_at,omitempty" doc:"When the job is due, if that is known"`
 	State      string     `json:"state" enum:"scheduled,waiting,running,retrying,done,dead,cancelled,merged,expired,published" doc:"The job's state, as used by the status filter"`
 	Preview    string     `json:"preview,omitempty" doc:"The beginning of a JSON payload, if the client may read payloads"`
@@ -117,7 +117,7 @@ func (l Listed) Job() ListedJob {
 // latestError returns the beginning of a dead letter's reason, or of the error of the latest attempt.
 func (l Listed) latestError() string {
 	text := value(l.Reason)
-	if l.Reason == nil && len(l.Errors) > 0 {
+	if !l.Ended() && len(l.Errors) > 0 {
 		text = slices.MaxFunc(l.Errors, func(a, b deadletter.Attempt) int { return a.At.Compare(b.At) }).Error
 	}
 	line, _, _ := strings.Cut(text, "\n")

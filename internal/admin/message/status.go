@@ -46,13 +46,13 @@ const (
 type Status struct {
 	ID        uuid.UUID            `json:"id" db:"id"`
 	State     string               `json:"state" enum:"scheduled,waiting,running,retrying,done,dead,cancelled,merged,expired,published,unknown" doc:"The job's state, as lists and the status filter name it. published: the job is an event for other services, and no consumer of this database receives it"`
-	Status    string               `json:"status" enum:"queued,scheduled,sent,done,dead,cancelled,merged,expired,unknown" doc:"Like state, but with queued or sent instead of waiting, running, retrying and published. sent: the job is in NATS and no worker has finished it yet. merged: it was merged into another job with the same unique_key. expired: it exceeded its stream's max_age. unknown: the job was accepted, but its records have since been deleted"`
+	Status    string               `json:"status" enum:"queued,scheduled,sent,done,dead,cancelled,merged,expired,unknown" doc:"Like state, but with queued or sent instead of waiting, running, retrying and published. sent: the job is in NATS and no worker has finished it yet. merged: it was merged into another job with the same unique_key. expired: its expiry time passed, or it exceeded its stream's max_age. unknown: the job was accepted, but its records have since been deleted"`
 	Subject   *string              `json:"subject,omitempty"`
 	Consumer  *string              `json:"consumer,omitempty"`
 	Result    json.RawMessage      `json:"result,omitempty" doc:"The value that the handler returned. For a merged job, merged_into has the ID of the job that replaced it"`
 	Declined  bool                 `json:"declined,omitempty" doc:"True if the job is done and has a negative result, such as a declined card"`
 	Reason    *string              `json:"reason,omitempty" doc:"Why the job became a dead letter"`
-	Errors    []deadletter.Attempt `json:"errors,omitempty" doc:"The failed attempts, oldest first. Attempt 0 means that the handler was busy, and does not count as a failure"`
+	Errors    []deadletter.Attempt `json:"errors,omitempty" doc:"The failed attempts, oldest first. A finished job keeps the first and the last nine. Attempt 0 means that the handler was busy, and does not count as a failure"`
 	Attempts  *int                 `json:"attempts,omitempty" doc:"The number of failed attempts so far"`
 	RunAt     *time.Time           `json:"run_at,omitempty" doc:"When the first or next attempt is due"`
 	ChangedAt *time.Time           `json:"changed_at,omitempty"`
@@ -99,6 +99,9 @@ func (s Status) MergedInto() string {
 	}
 	return mergedInto(s.Result)
 }
+
+// tooLate describes a message that a worker has recorded as expired.
+const tooLate = "its expiry time had passed, so no attempt was started"
 
 // endByRelay returns the state and a description of a message that the relay has merged or expired.
 func endByRelay(result json.RawMessage) (what, text string) {

@@ -261,6 +261,8 @@ func fromInbox(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment, 
 		case r.Consumer == deadletter.Relay:
 			what, text := endByRelay(r.Result)
 			list = append(list, Moment{At: r.At, What: what, Text: text})
+		case r.Expired:
+			list = append(list, Moment{At: r.At, What: Expired, Text: "for " + r.Consumer + ": " + tooLate})
 		default:
 			list = append(list, Moment{At: r.At, What: Done, Text: "by " + r.Consumer, Result: r.Result, consumer: r.Consumer})
 		}

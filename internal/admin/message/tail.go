@@ -120,10 +120,13 @@ func (t *Tail) ended(ctx context.Context) ([]Passing, error) {
 	var list []Passing
 	for _, r := range done {
 		p := Passing{At: r.ProcessedAt, What: Done, ID: &r.MessageID, Subject: r.Subject, Consumer: r.Consumer, Text: string(r.Result)}
-		if r.Cancelled {
+		switch {
+		case r.Cancelled:
 			p.What = Cancelled
-		} else if r.Consumer == deadletter.Relay {
+		case r.Consumer == deadletter.Relay:
 			p.What, p.Text = endByRelay(r.Result)
+		case r.Expired:
+			p.What, p.Text = Expired, tooLate
 		}
 		list = append(list, p)
 	}

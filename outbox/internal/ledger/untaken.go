@@ -109,7 +109,7 @@ func (l *Ledger) spareFinished(ctx context.Context, b *records.Batch) error {
 
 const endedJobsSQL = `
 SELECT array_agg(e.id) FROM jetbox.ends($1) e
-WHERE e.ended_as IN ('done', 'cancelled', 'dead') AND e.consumer <> '$relay' AND (SELECT s.queue FROM jetbox.relay_stream s WHERE s.name = $2)`
+WHERE e.ended_as IN ('done', 'cancelled', 'dead', 'expired') AND e.consumer <> '$relay' AND (SELECT s.queue FROM jetbox.relay_stream s WHERE s.name = $2)`
 
 // skipEndedJobs keeps a replay from moving the finished jobs of a work queue to jetbox.waiting, where they would use up a rate limit.
 func (l *Ledger) skipEndedJobs(ctx context.Context, b *records.Batch) error {
