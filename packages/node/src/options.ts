@@ -31,7 +31,7 @@ const jetboxOptions: (keyof ConstructorOptions<never, never>)[] = [
   'config',
   'env',
 ]
-export const afterOptions: (keyof EnqueueOptions & keyof ScheduleOptions)[] = ['key', 'headers']
+export const afterOptions: (keyof EnqueueOptions)[] = ['key', 'headers', 'expiresAt']
 export const enqueueOptions: (keyof EnqueueOptions)[] = [
   'onceKey',
   'id',
@@ -41,7 +41,7 @@ export const enqueueOptions: (keyof EnqueueOptions)[] = [
   'longestWait',
   ...afterOptions,
 ]
-export const scheduleOptions: (keyof ScheduleOptions)[] = ['name', 'cron', 'timeZone', 'overlap', ...afterOptions]
+export const scheduleOptions: (keyof ScheduleOptions)[] = ['name', 'cron', 'timeZone', 'overlap', 'key', 'headers']
 
 /** Warns once about each unknown option. An error would break programs that pass extra properties on purpose. */
 export function checkOptions(owner: string, options: object | undefined, known: string[]): void {

@@ -52,6 +52,8 @@ const everySQL = `SELECT (SELECT r.subject FROM jetbox.repeat r WHERE r.name = s
 
 const slowSeconds = 5
 
+export const expiryHeader = 'Job-Expires-At'
+
 /** Otherwise all runs of a schedule would join the trace of the request that created it. */
 function withoutTrace(job: Encoded): Encoded {
   if (!job.headers) return job
@@ -135,6 +137,7 @@ export class Producer<Db> {
         if (types.isPromise(check)) checks.push(check, Promise.allSettled([check])) // it stays handled if a later job throws
       }
       const outgoing: OutgoingJob = { name: kind.name, payload, key: options.key, headers: { ...options.headers } }
+      if (options.expiresAt != null) outgoing.headers[expiryHeader] = expiry(options.expiresAt, label)
       return { encoded, outgoing }
     })
     // Wait only if necessary, so that the statement is sent before COMMIT even if the caller forgets to await it.
@@ -153,6 +156,11 @@ export class Producer<Db> {
 
 /** JavaScript callers may pass a number or a bigint as a key. */
 const text = (value: unknown): string | undefined => (value === undefined || value === null ? undefined : String(value))
+
+function expiry(time: Date, label: string): string {
+  if (types.isDate(time) && !Number.isNaN(time.getTime())) return time.toISOString()
+  throw new JetboxError(`${label}: expiresAt must be a valid Date`)
+}
 
 function encode({ kind, payload, options }: PreparedJob, label: string): Encoded {
   if (options.runAt && !options.runAt.toISOString) throw new JetboxError(`${label}: runAt must be a Date`)

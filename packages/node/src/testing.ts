@@ -3,7 +3,7 @@ import { type Database, query } from './database.js'
 import { warnOnce } from './errors.js'
 import type { Middleware } from './middleware.js'
 import { JetboxError } from './outcomes.js'
-import { enqueueSQL, finishedBatch, toJSON } from './producer.js'
+import { enqueueSQL, expiryHeader, finishedBatch, toJSON } from './producer.js'
 import { nameOf, toDate } from './status.js'
 import { resume, type Start, startSQL } from './transaction.js'
 import type { Definition, JobContext } from './types.js'
@@ -29,14 +29,19 @@ const enqueuedSQL = `SELECT row_to_json(j)::text AS job, pg_current_xact_id_if_a
 const xidSQL = 'SELECT pg_current_xact_id()::text AS xid'
 
 /** The headers that a next step does not inherit, as listed in docs/steps.md. */
-const ownHeader = /^(content-.*|(repr-)?digest|etag|ce-.*|scheduled-at)$/i
+const ownHeader = /^(content-.*|(repr-)?digest|etag|ce-.*|scheduled-at|job-expires-at)$/i
+
+/** Whether the job's expiry time has passed when it is due. */
+function isLate({ headers, runAt }: EnqueuedJob): boolean {
+  return Date.parse(headers[expiryHeader] ?? '') <= Math.max(Date.now(), runAt?.getTime() ?? 0)
+}
 
 /** Runs jobs inside the transaction that has enqueued them, without a daemon. */
 export class TestRunner<Tx extends Db, Db> {
   /** Counts the calls that cancel or move jobs, after which a list of pending jobs is out of date. */
   changes = 0
   /** The entries include the transaction, because the next test may choose the same ID for a job. */
-  private readonly finished = new Set<string>()
+  private readonly finished = new Map<string, 'done' | 'expired'>()
 
   constructor(
     private readonly database: Database<Tx, Db>,
@@ -61,13 +66,17 @@ export class TestRunner<Tx extends Db, Db> {
       const { changes } = this
       for (const { job, after, xid } of due) {
         if (this.changes !== changes) break
+        if (isLate(job)) {
+          this.finished.set(`${xid}/${job.id}`, 'expired')
+          continue
+        }
         if (after) {
-          const done = after.filter(id => this.finished.has(`${xid}/${id}`)).length
-          const batch = { ...finishedBatch(job.id, after.length), done, cancelled: after.length - done }
+          const batch = { ...finishedBatch(job.id, after.length), done: 0 }
+          for (const id of after) batch[this.finished.get(`${xid}/${id}`) ?? 'cancelled']++
           job.payload = { ...(job.payload as object), batch }
         }
         await this.run(tx, job)
-        this.finished.add(`${xid}/${job.id}`)
+        this.finished.set(`${xid}/${job.id}`, 'done')
         ran.push(job)
       }
     }

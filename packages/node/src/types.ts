@@ -81,6 +81,8 @@ export interface EnqueueOptions {
   key?: string
   /** The earliest time at which the job runs. */
   runAt?: Date
+  /** No attempt starts after this time. The job then ends as `expired`. It cannot be combined with `uniqueKey`. */
+  expiresAt?: Date
   /** Merges the job into a waiting job that has the same name and unique key. */
   uniqueKey?: string
   /** Delays a job that has a `uniqueKey`, so that its duplicates are merged into it. */

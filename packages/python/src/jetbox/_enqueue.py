@@ -4,7 +4,7 @@ import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any, Literal, NoReturn, TypedDict
 from uuid import UUID
 
@@ -21,6 +21,7 @@ _JOB = "%s::text, %s::text::json, key => %s::text, headers => %s::text::json"
 # The subquery sees the schedule as it was before the statement.
 _EVERY = f"""SELECT (SELECT r.subject FROM jetbox.repeat r WHERE r.name = n.name) FROM (SELECT %s::text AS name) n,
 jetbox.every(n.name, %s::text, {_JOB}, time_zone => %s::text, overlap => %s::text)"""
+EXPIRY_HEADER = "Job-Expires-At"
 _TRACE_HEADERS = ("traceparent", "tracestate", "sentry-trace")
 
 
@@ -30,6 +31,8 @@ class EnqueueOptions(TypedDict, total=False):
     key: str | None
     """Groups jobs for ordered, fair and the limits per key."""
     run_at: datetime | None
+    expires_at: datetime | None
+    """No attempt starts after this time. The job then ends as expired. It cannot be combined with unique_key."""
     unique_key: str | None
     """Merges the job into a waiting job of the same kind that has the same unique key."""
     headers: Mapping[str, str] | None
@@ -65,6 +68,10 @@ EnqueueMiddleware = Callable[[Sequence[NewJob]], AbstractContextManager[object]]
 
 def new_job(name: str, payload: Any, form: Form, options: Mapping[str, Any]) -> NewJob:
     settings = {**options, "headers": dict(options.get("headers") or {})}
+    if (expires_at := settings.pop("expires_at", None)) is not None:
+        if not isinstance(expires_at, datetime):
+            raise TypeError(f"expires_at of the job {name} is a {type(expires_at).__name__}: pass a datetime")
+        settings["headers"][EXPIRY_HEADER] = expires_at.astimezone(UTC).isoformat()
     return NewJob(name=name, payload=payload, _form=form, **settings)
 
 

@@ -40,6 +40,7 @@ class Task(Generic[Tx, P]):
         *,
         key: str | None = None,
         run_at: datetime | None = None,
+        expires_at: datetime | None = None,
         unique_key: str | None = None,
         headers: Mapping[str, str] | None = None,
         once_key: str | None = None,
@@ -51,6 +52,7 @@ class Task(Generic[Tx, P]):
         given = EnqueueOptions(
             key=key,
             run_at=run_at,
+            expires_at=expires_at,
             unique_key=unique_key,
             once_key=once_key,
             headers=headers,

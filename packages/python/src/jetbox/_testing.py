@@ -14,16 +14,16 @@ from ._arguments import split_headers
 from ._attempt import Attempt, Handlers
 from ._coroutines import complete, off_loop
 from ._database import SQL, Adapter, adapter
-from ._enqueue import NewJob, Producer
+from ._enqueue import EXPIRY_HEADER, NewJob, Producer
 from ._job import parse_time
 from ._outcomes import Declined, JetboxError
 from ._status import TEST_OUTCOME
 
 _ENQUEUED = f"""
-SELECT json_build_array(j, current_setting({TEST_OUTCOME.format(id="j.message_id")}, true) <> '')::text
-FROM jetbox.enqueued_jobs() j"""
+SELECT json_build_array(j, nullif(outcome, '')::json ->> 'state')::text
+FROM jetbox.enqueued_jobs() j, current_setting({TEST_OUTCOME.format(id="j.message_id")}, true) outcome"""
 _RECORD = f"SELECT set_config({TEST_OUTCOME.format(id='%s')}, %s::text, true)"
-_NOT_INHERITED = re.compile(r"content-.*|(repr-)?digest|etag|ce-.*|scheduled-at", re.IGNORECASE)
+_NOT_INHERITED = re.compile(r"content-.*|(repr-)?digest|etag|ce-.*|scheduled-at|job-expires-at", re.IGNORECASE)
 
 
 @dataclass(frozen=True)
@@ -46,10 +46,17 @@ def _job(row: Mapping[str, Any]) -> EnqueuedJob:
     return EnqueuedJob(row["message_id"], name, row["payload"], row["key"], headers, parse_time(row["run_at"]))
 
 
-async def _read(sql: SQL) -> tuple[dict[str, Any], set[str]]:
-    """Return the rows of the jobs that have not run, by ID, and the IDs of those that have."""
+def _is_late(job: EnqueuedJob) -> bool:
+    """Report whether the job's expiry time has passed when it is due."""
+    now, expires_at = datetime.now(UTC), parse_time(job.headers.get(EXPIRY_HEADER))
+    return expires_at is not None and expires_at <= max(now, job.run_at or now)
+
+
+async def _read(sql: SQL) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return the rows of the jobs that have not ended, and the states of those that have, both by ID."""
     rows = [json.loads(text) for text in await sql(_ENQUEUED)]
-    return {row["message_id"]: row for row, ran in rows if not ran}, {row["message_id"] for row, ran in rows if ran}
+    pending = {row["message_id"]: row for row, state in rows if not state}
+    return pending, {row["message_id"]: state for row, state in rows if state}
 
 
 async def enqueued(sql: SQL) -> list[EnqueuedJob]:
@@ -59,17 +66,21 @@ async def enqueued(sql: SQL) -> list[EnqueuedJob]:
 async def run_enqueued(handlers: Handlers, sql: SQL, until: datetime | None) -> list[EnqueuedJob]:
     ran: dict[str, EnqueuedJob] = {}
     while True:
-        pending, done = await _read(sql)  # again after each job, because it may have cancelled or moved another
+        pending, ended = await _read(sql)  # again after each job, because it may have cancelled or moved another
         for row in pending.values():
             if (job := _job(row)).id not in ran and job.is_due(until) and pending.keys().isdisjoint(row["after"] or ()):
                 break
         else:
             return list(ran.values())
+        if _is_late(job):
+            outcome = {"state": "expired", "waits_for": None, "finished_at": datetime.now(UTC).isoformat()}
+            await sql(_RECORD, job.id, json.dumps(outcome))
+            continue
         payload = json.loads(json.dumps(job.payload))  # the handler may modify its arguments
         if row["after"] is not None:
-            total, finished = len(row["after"]), len(done.intersection(row["after"]))
-            counts = {"total": total, "done": finished, "dead": 0, "cancelled": total - finished, "expired": 0}
-            payload["batch"] = {"id": job.id, **counts}
+            states = [ended.get(member, "cancelled") for member in row["after"]]
+            counts = {state: states.count(state) for state in ("done", "dead", "cancelled", "expired")}
+            payload["batch"] = {"id": job.id, "total": len(states), **counts}
         await _run(handlers, sql, job, row | {"payload": payload})
         ran[job.id] = job
 
