@@ -118,16 +118,16 @@ func TestRelay_ResumesABacklogWhereTheLedgerStands(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
-	const n = 60_000
-	l.insert(0, n)
-	stop := l.relay()
-	testenv.Eventually(t, "part of the backlog", func() bool {
-		return ask[int](l, `SELECT coalesce(sum(n), 0) FROM jetbox.relay_batch`) > 5_000
-	})
-	stop()
-	part := ask[int](l, `SELECT sum(n) FROM jetbox.relay_batch`)
-	if part >= n {
-		t.Skipf("the relay was through before it could be stopped (%d)", part)
+	n, part := 0, 0
+	for part >= n { // repeat if the relay has finished before it could be stopped
+		l.insert(n, 60_000)
+		n += 60_000
+		stop := l.relay()
+		testenv.Eventually(t, "part of the backlog", func() bool {
+			return ask[int](l, `SELECT coalesce(sum(n), 0) FROM jetbox.relay_batch`) > part+5_000
+		})
+		stop()
+		part = ask[int](l, `SELECT sum(n) FROM jetbox.relay_batch`)
 	}
 	l.insert(n, 10)
 	l.relay()
