@@ -92,6 +92,7 @@ func TestEvery_SaysWhatIsWrong(t *testing.T) {
 		`SELECT jetbox.every('a', '0 25 * * *', 'jobs.a', '1')`:                                                   `cron "0 25 * * *": the hour is "25": expected 0 to 23`,
 		`SELECT jetbox.every('a', '0 3 * * mo', 'jobs.a', '1')`:                                                   `the day of the week is "mo": expected 0 to 7 or sun to sat`,
 		`SELECT jetbox.every('a', '0 0 30 2 *', 'jobs.a', '1')`:                                                   `day 30 does not occur in month 2`,
+		`SELECT jetbox.every('a', NULL, 'jobs.a', '1')`:                                                           `expected 5 fields`,
 		`SELECT jetbox.every('a', 'daily', 'jobs.a', '1')`:                                                        `expected 5 fields`,
 		`SELECT jetbox.every('a', '@daily', 'jobs.a', '1', time_zone => 'Europe/Atlantis')`:                       `time zone "Europe/Atlantis" not recognized`,
 		`SELECT jetbox.every('a', '@daily', 'jobs.a', '1', time_zone => 'CET')`:                                   `expected UTC or a name such as Europe/Berlin`,

@@ -199,7 +199,7 @@ BEGIN
 			AND (NEW.cron !~ '^@every ([0-9]{1,5}h)?([0-9]{1,5}m)?([0-9]{1,5}s)?$' OR NEW.cron !~ '[1-9]') THEN
 			wrong := 'expected @yearly, @monthly, @weekly, @daily, @hourly, or @every with a duration such as 10s or 1h30m';
 		END IF;
-	ELSIF cardinality(fields) NOT IN (5, 6) THEN
+	ELSIF coalesce(cardinality(fields), 0) NOT IN (5, 6) THEN
 		wrong := 'expected 5 fields: minute, hour, day of the month, month, day of the week; or 6 that begin with the second';
 	ELSE
 		IF cardinality(fields) = 6 THEN

@@ -1,9 +1,10 @@
 import { query } from './database.js'
+import { warn, warnOnce } from './errors.js'
 import { type DeclaredJob, Job } from './job.js'
 import { migrate, work } from './launch.js'
 import { toLogger } from './logger.js'
 import type { Middleware } from './middleware.js'
-import { checkJetboxOptions, checkJobOptions, checkOptions, jobOptions } from './options.js'
+import { checkJetboxOptions, checkJobOptions, checkOptions, jobOptions, mergeOptions } from './options.js'
 import { type Declined, JetboxError } from './outcomes.js'
 import { Producer } from './producer.js'
 import type { Schema } from './schema.js'
@@ -101,7 +102,8 @@ export class Jetbox<Tx extends Db, Db = Tx> {
     if (this.jobs.has(subject) || (!declared && this.declared.has(name))) throw definedTwice(name)
     if (this.worker) throw new JetboxError(`the job ${name} was defined after run() was called: define it earlier`)
     const [given, handler] = args.length === 1 ? [{}, ...args] : args
-    const options = declared ? { ...declared.options, ...(given as object) } : given
+    if (typeof handler !== 'function') warn(`the job ${name} cannot run: pass its handler last, after the options`)
+    const options = declared ? mergeOptions(declared.options, given as typeof declared.options) : given
     const definition = { name, subject, transactional, options, handler } as Definition<Tx>
     checkJobOptions(name, definition.options)
     this.jobs.set(subject, definition)
@@ -114,7 +116,9 @@ export class Jetbox<Tx extends Db, Db = Tx> {
   }
 
   /** Enqueues jobs of any kind in one statement and returns their IDs in order. If one is invalid, none is enqueued. */
-  enqueueMany(tx: Db, jobs: readonly PreparedJob[]): Promise<string[]> {
+  enqueueMany(tx: Db, jobs: readonly PreparedJob[]): Promise<string[]>
+  enqueueMany(tx: Db, jobs: readonly PreparedJob[], options?: unknown): Promise<string[]> {
+    if (options) warnOnce('enqueueMany ignores its third argument: pass the options of each job to prepare()')
     return this.producer.enqueue(tx, jobs)
   }
 
@@ -126,6 +130,7 @@ export class Jetbox<Tx extends Db, Db = Tx> {
   /** Returns a job's status once it ends, with any outcome, or rejects with a TimeoutError. Commit the job first. */
   waitFor<Result = unknown>(db: Db, id: string, options: WaitOptions): Promise<JobStatus<Result>> {
     checkOptions('waitFor', options, ['timeout', 'signal'])
+    if (!options?.timeout) return Promise.reject(new JetboxError("waitFor needs a timeout: pass { timeout: '30s' }"))
     return waitFor(current => this.status<Result>(db, current), id, options)
   }
 
@@ -161,7 +166,9 @@ export class Jetbox<Tx extends Db, Db = Tx> {
    * Runs jobs until SIGINT, SIGTERM or `stop`, and then waits for those that are running. A second SIGINT ends the
    * process immediately. It rejects if the daemon cannot start or dies.
    */
-  async run(): Promise<void> {
+  run(): Promise<void>
+  async run(options?: unknown): Promise<void> {
+    if (options) warn('run ignores its argument: pass options such as concurrency to new Jetbox()')
     if (this.worker) throw new JetboxError('run() has already been called: to run more jobs at once, set concurrency')
     for (const name of [...this.declared].filter(name => !this.jobs.has(subjectOf(name)))) {
       const fix = 'import the module that passes it to job() or transactional()'

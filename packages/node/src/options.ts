@@ -66,3 +66,14 @@ export function checkJetboxOptions<Tx>(options: ConstructorOptions<Tx, unknown>)
     checkOptions(`the limit of group ${name}`, rule.limit, limitOptions)
   }
 }
+
+type Options = Definition<never>['options']
+
+const definedOnly = (object: object | undefined): object =>
+  Object.fromEntries(Object.entries(object ?? {}).filter(([, value]) => value !== undefined))
+
+/** Adds the options of a handler to those of its declaration. Each limit counts as an option of its own. */
+export function mergeOptions(declared: Options, given: Options): Options {
+  const limit = declared.limit && { ...declared.limit, ...definedOnly(given?.limit) }
+  return { ...declared, ...definedOnly(given), ...(limit && { limit }) }
+}

@@ -81,7 +81,7 @@ async function adopt<Result>(
 export function typeorm(dataSource: DataSource): Database<EntityManager, Executor> {
   return adapter<EntityManager, Executor>({
     root: dataSource,
-    methods: ['createQueryBuilder', 'startTransaction'],
+    methods: ['query'],
     revokesTx: true,
     confirmsCommit: true,
     query: (executor, sql, params) => (executor as EntityManager).query(sql, params),

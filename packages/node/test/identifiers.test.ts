@@ -87,3 +87,19 @@ test('a worker warns about a declared job that has no handler', async () => {
   ])
   assert.match(warnings, /^jetbox: the job forgotten is declared.*$/)
 })
+
+test("a handler's options are added to those of its declaration", () => {
+  const jobs = new Jetbox({ db })
+  const declared = jobs.declare<null>('resize', { maxAttempts: 1, limit: { atOnce: 1 } })
+  const job = jobs.job(declared, { maxAttempts: undefined as never, limit: { perSecond: 100 } }, () => {})
+  assert.deepEqual(job.prepare(null).kind.options, { maxAttempts: 1, limit: { atOnce: 1, perSecond: 100 } })
+})
+
+test("arguments in BullMQ's positions cause a warning", async t => {
+  const { mock } = t.mock.method(process, 'emitWarning', () => {})
+  const jobs = new Jetbox({ db })
+  Reflect.apply(jobs.job, jobs, ['swapped', () => {}, {}])
+  await Reflect.apply(jobs.enqueueMany, jobs, [pool, [], { runAt: new Date() }])
+  assert.match(mock.calls.map(call => call.arguments[0]).join(), /pass its handler last.*ignores its third argument/)
+  await assert.rejects(jobs.waitFor(pool, crypto.randomUUID(), 5000 as never), /needs a timeout/)
+})
