@@ -24,6 +24,7 @@ var taskBehaviors = []taskBehavior{
 	{"the settings give it options", "from_a_library", `{}`, 1, `^0 dead 2`, ""},
 	{"finally runs after a timeout", "cleanup", `{"blocked_in": "sleep"}`, 1, `^1 `, `(?s)time.sleep\(_SLOW\).*Interrupted`},
 	{"it can use SQL after a timeout in SQL", "cleanup", `{"blocked_in": "sql"}`, 1, `^1 `, `(?s)pg_sleep.*Interrupted`},
+	{"it fails if it has hidden an interruption", "swallow", `{}`, 1, `^0 `, `(?s)is dead.*Interrupted`},
 	{"finally runs in a coroutine", "async_cleanup", `{}`, 1, `^1 `, `(?s)asyncio.sleep\(_SLOW\).*CancelledError`},
 }
 

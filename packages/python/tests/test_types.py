@@ -98,7 +98,6 @@ class ArrivalTests(unittest.TestCase):
             (Price, Price(cents=5)),
             (Box[Price], Box(item=Price(cents=5))),
             (Doubled, Doubled(250)),
-            (int | Level, Level.HIGH),
         ]
         for hint, value in changed:
             with self.subTest(hint):
@@ -125,6 +124,7 @@ class ArrivalTests(unittest.TestCase):
     def test_a_class_that_the_annotation_does_not_name_is_converted_with_a_warning(self) -> None:
         converted: list[tuple[Any, Any, Any]] = [
             (Charge, Fee(5, "late"), Charge(5)),
+            (int | Level, Level.HIGH, 1),
             (Order, Order(notes={"id": ID}), Order(notes={"id": str(ID)})),
         ]
         for hint, value, expected in converted:

@@ -8,6 +8,7 @@ import inspect
 from collections import deque
 from collections.abc import Iterator, Mapping
 from datetime import datetime, time
+from enum import Enum
 from typing import Any, NamedTuple, get_type_hints
 
 from ._types import is_converted, mentions
@@ -30,6 +31,9 @@ def differences(passed: Any, arrives: Any, hint: Any, field: str = "") -> Iterat
     is_checked = is_typed or bool(field)
 
     if kind is not other and _generic(kind) is not _generic(other):
+        if isinstance(passed, Enum) and passed == arrives:  # as with Pydantic's use_enum_values
+            yield Difference(f"{subject} arrives as an equal {other.__name__}", True)
+            return
         if is_checked and _names(hint, kind) and (is_typed or not _equal(passed, arrives)):
             fix = "give the members of the union a Literal field that tells them apart, or use separate parameters"
             yield Difference(f"{subject} would become {other.__name__}; {fix}", False)
@@ -54,7 +58,7 @@ def differences(passed: Any, arrives: Any, hint: Any, field: str = "") -> Iterat
 
 
 def _changed(subject: str) -> Difference:
-    fix = "the worker runs validators and __post_init__ again, so they must keep a value that is already valid"
+    fix = "the worker builds the object again, so its serializers, validators and __post_init__ must keep each value"
     return Difference(f"the value of {subject} would change; {fix}", False)
 
 

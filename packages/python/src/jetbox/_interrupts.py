@@ -20,22 +20,27 @@ class Interrupter:
     def __init__(self) -> None:
         self._running: Call | None = None  # only while the application's own code is running
         self._due = False
+        self._raised: Interrupted | None = None
 
     def call(self, handler: Callable[[Call, Any], Any], attempt: Call, tx: Any) -> Any:
         """Call handler, which may be interrupted."""
         try:
             self._running = attempt
             self.raise_if_due()
-            return handler(attempt, tx)
+            result = handler(attempt, tx)
         finally:
             self._running = None
+        if self._raised:  # the handler has caught it, for example with `except Exception`, and so has skipped some work
+            raise self._raised
+        return result
 
     def raise_if_due(self) -> None:
         """The handler for SIGTERM, which otherwise has no effect."""
         if self._due and self._running:
             self._due = False
             if not isinstance(sys.exception(), Cancelled):  # otherwise the job is already cleaning up
-                raise Interrupted("the job has timed out or was stopped")
+                self._raised = Interrupted("the job has timed out or was stopped")
+                raise self._raised
 
     def interrupt(self, cancel_statements: Callable[[], None]) -> None:
         """Interrupt the job unless it stops by itself. This blocks, so it needs a thread of its own."""

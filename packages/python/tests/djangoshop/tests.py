@@ -155,6 +155,10 @@ class CheckTests(SimpleTestCase):
                 self.assertEqual(problem.id, "jetbox.E003")
                 self.assertRegex(problem.msg, f"djangoshop.tasks.echo .*{name}")
 
+    @with_backend(OPTIONS={"task_defaults": {"at_once": 0, "per_second": 0}})
+    def test_zero_is_accepted_for_no_limit(self) -> None:
+        self.assertEqual(problems(), [])
+
     def test_every_form_of_a_duration_is_accepted(self) -> None:
         for timeout in ("500ms", "1h30m", "1.5h", "2 hours", "1 day 30 min", None):
             with self.subTest(timeout), with_backend(OPTIONS={"task_defaults": {"timeout": timeout}}):

@@ -22,8 +22,9 @@ _FORMATS = {
         rf"(?=.*[1-9])\+?([\d.]+ *{_UNIT} *)+",
         "a positive duration with a unit, such as '90s' or '1h30m'",
     ),
-    ("max_attempts", "at_once", "at_once_per_key"): (r"[1-9][\d_]*", "a positive integer"),
-    ("per_second", "per_second_per_key"): (r"(?=.*[1-9])[\d_.]+", "a positive number"),
+    ("max_attempts",): (r"[1-9][\d_]*", "a positive integer"),
+    ("at_once", "at_once_per_key"): (r"\d[\d_]*", "an integer that is not negative"),
+    ("per_second", "per_second_per_key"): (r"[\d_.]+(e-?\d+)?", "a number that is not negative"),
     ("cron",): (r"@.+|\S+(\s+\S+){4,}", "a cron expression, such as '0 3 * * *'"),
 }
 

@@ -68,6 +68,13 @@ async def async_cleanup() -> None:
 
 
 @task
+@options(timeout="1s", max_attempts=1)
+def swallow() -> None:
+    with suppress(Exception):
+        time.sleep(_SLOW)
+
+
+@task
 @options(timeout="1s", max_attempts=2)
 def overlap(seconds: int, crash: bool = False) -> object:
     """Run a slow statement whatever happens. The retry returns how many of them are still running."""
