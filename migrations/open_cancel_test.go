@@ -75,6 +75,48 @@ func TestTurns_SkipALockedJobWithoutLettingItsKeyOvertakeIt(t *testing.T) {
 	})
 }
 
+func TestPassTurn_DoesNotStartAJobWhoseCancellationIsOpen(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
+	must(t, db, `INSERT INTO jetbox.relay_stream (name, takes) VALUES ('JOBS', '')`)
+	must(t, db, `SELECT jetbox.give_turns('infinity')`) // applies the new rule
+	running := map[string]string{"cancelled": arrive(t, db, "jobs.a", "cancelled", "due_at", "now()"), "other": arrive(t, db, "jobs.a", "other", "due_at", "now()")}
+	must(t, db, `SELECT jetbox.give_turns('infinity')`)
+	cancelled := arrive(t, db, "jobs.a", "cancelled", "due_at", "now()")
+	arrive(t, db, "jobs.a", "other", "due_at", "now()")
+	rollback(t, db, func(tx pgx.Tx) {
+		must(t, tx, `SELECT jetbox.cancel($1)`, cancelled)
+		for key, want := range map[string]int64{"cancelled": 0, "other": 1} {
+			if got := count(t, db, `SELECT FROM jetbox.pass_turn($1, $1, 'JOBS', '', '1 minute', true)`, running[key]); got != want {
+				t.Errorf("the turn of the key %q was passed to %d jobs, want %d", key, got, want)
+			}
+		}
+	})
+}
+
+func TestMerge_SkipsAJobWhoseCancellationIsOpen(t *testing.T) {
+	t.Parallel()
+	for name, isSeen := range map[string]bool{"a waiting job": true, "a job that arrives with its twin": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			db := testenv.Database(t)
+			cancelled := arrive(t, db, "", "", "unique_key", "'u'", "wait", "'1 hour'")
+			if isSeen {
+				must(t, db, `SELECT jetbox.give_turns('infinity')`)
+			}
+			rollback(t, db, func(tx pgx.Tx) {
+				must(t, tx, `SELECT jetbox.cancel($1)`, cancelled)
+				twins := []string{arrive(t, db, "", "", "unique_key", "'u'", "wait", "'1 hour'"), arrive(t, db, "", "", "unique_key", "'u'", "wait", "'1 hour'")}
+				withoutWaiting(t, db, `SELECT jetbox.give_turns('infinity')`)
+				if got := ask[string](t, db, `SELECT string_agg(result ->> 'merged_into', ' ') FROM jetbox.inbox`); got != twins[0] {
+					t.Errorf("jobs were merged into %s, want only one into %s", got, twins[0])
+				}
+			})
+		})
+	}
+}
+
 func TestFinishJob_FailsInsteadOfWaitingForACancellation(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

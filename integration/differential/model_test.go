@@ -57,6 +57,8 @@ var modelScripts = map[string]string{
 		"send name=g1 subject=a count=3; cancel-in-transaction subject=a locks=after seconds=1 rollback=true; " +
 		"send name=g2 subject=b count=6 keys=x; cancel-in-transaction key=x locks=before seconds=13 rollback=true; " +
 		"send name=g3 subject=b count=3 keys=y; send name=g4 subject=a count=2; cancel-in-transaction subject=a locks=after seconds=1",
+	"an open cancellation behind a running call": "handler subject=a via=http takes=4s; rule subject=a ordered=true; wait seconds=3; " +
+		"send name=g1 subject=a count=2 keys=x; cancel-in-transaction job=g1/002 seconds=13",
 	"jobs that expire": "handler subject=a via=http; handler subject=b via=sql; rule subject=a ordered=true; wait seconds=3; " +
 		"endpoint subject=a is=postponed; send name=g1 subject=a count=3 keys=x expires=3s; send name=g2 subject=a count=2 keys=x; " +
 		"pause subject=b; send name=g3 subject=b count=20 batch=true expires=1s; wait seconds=2; endpoint subject=a; wait seconds=3; resume subject=b",

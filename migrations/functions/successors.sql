@@ -103,6 +103,9 @@ BEGIN
 		WHERE w.pattern = this.pattern AND w.line = this.line AND w.turn_at IS NULL AND w.due_at <= now()
 		ORDER BY w.due_at, w.id LIMIT 1 FOR UPDATE SKIP LOCKED;
 	END IF;
+	IF next IS NOT NULL AND jetbox.any_cancellation_is_open() AND jetbox.has_open_answer(ARRAY[next]) THEN
+		RETURN; -- it gets its turn through the stream instead, and the worker that receives it holds it back
+	END IF;
 	RETURN QUERY UPDATE jetbox.waiting w SET turn_at = now(), rule_version = this.version, unstarted = false, carrier = pass_turn.carrier, carried_until = now() + at_most
 	WHERE w.message_id = next AND coalesce(w.turn_at IS NULL AND w.unique_key IS NULL AND NOT w.alone AND w.subject ~ takes AND w.subject ~ subjects, false)
 		AND NOT EXISTS (SELECT FROM jetbox.ended(ARRAY[next])) AND NOT jetbox.is_answered(next) AND jetbox.paused_until(w.subject, w.key) IS NULL

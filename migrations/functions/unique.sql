@@ -15,11 +15,13 @@
 -- Merging loses no change. An application commits a change together with its message, and relies on a handler starting
 -- after that COMMIT. So a message may be merged only into one whose handler has not started. When a worker starts a
 -- message, take_turns updates and thereby locks its row. FOR UPDATE SKIP LOCKED skips such a row, and after the
--- worker's COMMIT the row has no unique_key or is gone. In both cases the new message becomes a target itself.
+-- worker's COMMIT the row has no unique_key or is gone. In both cases the new message becomes a target itself. The same
+-- applies if an open transaction is cancelling the waiting message.
 CREATE OR REPLACE FUNCTION jetbox.merge_waiting() RETURNS boolean
 LANGUAGE plpgsql SET enable_seqscan = off SET enable_bitmapscan = off SET enable_mergejoin = off SET jit = off AS $$
 DECLARE
 	most CONSTANT int := 5000;
+	cancelling CONSTANT boolean := jetbox.any_cancellation_is_open();
 	looked int;
 BEGIN
 	WITH found AS MATERIALIZED (
@@ -33,7 +35,8 @@ BEGIN
 	), new AS MATERIALIZED (
 		SELECT w.*, max(w.id) FILTER (WHERE w.starts_run) OVER (PARTITION BY w.line, w.subject, w.unique_key ORDER BY w.id) AS run,
 			e.ended_as IS NOT DISTINCT FROM 'merged' AS was_merged, e.id IS NULL AND d.covered
-			AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = w.message_id OFFSET 0) AS may_merge -- otherwise it is a replay, is already answered, or is outside the inbox's range
+			AND CASE WHEN cancelling THEN NOT jetbox.has_open_answer(ARRAY[w.message_id]) ELSE true END
+			AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = w.message_id OFFSET 0) AS may_merge -- otherwise it is a replay, is being cancelled, is already answered, or is outside the inbox's range
 		FROM neighbors w JOIN (SELECT day, jetbox.inbox_covers(day) AS covered FROM (SELECT DISTINCT day FROM found) d) d USING (day)
 		LEFT JOIN jetbox.ends(ARRAY (SELECT message_id FROM found)) e ON e.id = w.message_id
 	), ended AS MATERIALIZED ( -- cancelled, or done and replayed
@@ -54,6 +57,7 @@ BEGIN
 				AND (NOT g.ordered OR w.message_id = g.previous)
 				AND w.message_id NOT IN (SELECT id FROM ended) AND jetbox.inbox_covers(jetbox.inbox_day(w.message_id))
 				AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = w.message_id OFFSET 0) -- it is already answered, so it may never run
+				AND CASE WHEN cancelling THEN NOT jetbox.has_open_answer(ARRAY[w.message_id]) ELSE true END
 				-- Skip a target that the stream may drop, or has just dropped, because of max_age.
 				AND NOT EXISTS (SELECT FROM jetbox.relay_stream s WHERE w.turn_at < now() - s.max_age / 2 AND w.subject ~ s.takes)
 			ORDER BY w.id LIMIT 1 FOR UPDATE SKIP LOCKED) w ON true
