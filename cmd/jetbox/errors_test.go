@@ -217,7 +217,7 @@ func TestSend_SetsAnExpiryTimeThatShowAndTailReport(t *testing.T) {
 	}
 	i.work(t)
 	i.awaitEnds(t, 1)
-	wantAll(t, "show", succeed(t, i.with(nil), "show", one[string](t, i.db, `SELECT message_id::text FROM jetbox.inbox`)), "is expired", "its expiry time had passed")
+	wantAll(t, "show", succeed(t, i.with(nil), "show", one[string](t, i.db, `SELECT message_id::text FROM jetbox.inbox`)), "is expired", "its expiry time passed")
 	if events, err := tail.Next(t.Context()); err != nil || !slices.ContainsFunc(events, func(p message.Passing) bool { return p.What == message.Expired }) {
 		t.Errorf("tail reports %v, %v, want an expired job", events, err)
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/typed"
@@ -94,8 +95,8 @@ func (c sendCommand) enqueue(ctx context.Context, conn *pgx.Conn, payload json.R
 		}
 		return outbox.Enqueue(ctx, tx, m)
 	})
-	if rule := outbox.BrokenRule(err); rule != "" {
-		return m.ID, mistakes{fmt.Errorf("the outbox rejected the job: %s", rule)}
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok && outbox.BrokenRule(err) != "" {
+		return m.ID, mistakes{fmt.Errorf("the outbox rejected the job: %s", e.Message)}
 	}
 	if errors.Is(err, database.ErrUnknownOutcome) {
 		err = fmt.Errorf("%w; before you send the job again, check with: %s", err, c.command("show "+m.ID.String()))

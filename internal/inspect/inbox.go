@@ -23,7 +23,7 @@ type InboxStatus struct {
 // ConsumerStatus contains the message counts of one durable consumer.
 type ConsumerStatus struct {
 	Consumer  string
-	Processed int64   // messages in the inbox, excluding cancelled messages; the count may be capped
+	Processed int64   // messages in the inbox, excluding cancelled and expired messages; the count may be capped
 	Retrying  int64   // messages that have failed an attempt, and are not yet finished or dead letters
 	PerSecond float64 // messages processed per second, averaged over the last minute
 	Dead      int64   // dead letters; those created by the relay are listed under the consumer deadletter.Relay
@@ -42,7 +42,8 @@ WITH tail AS (%s), span AS (
 	SELECT least(60, extract(epoch FROM clock_timestamp() - max(first)))::float8 AS seconds
 	FROM (SELECT min(processed_at) AS first FROM tail WHERE cut GROUP BY part) AS parts)
 SELECT consumer, coalesce(i.n, 0) AS processed, coalesce(f.n, 0) AS retrying, coalesce(r.rate, 0) AS per_second, coalesce(d.n, 0) AS dead, f.next_attempt
-FROM (SELECT consumer, count(*) AS n FROM (SELECT consumer FROM jetbox.inbox WHERE subject <> '' AND consumer <> '$relay' AND cancelled IS NOT TRUE LIMIT $1) i GROUP BY consumer) i
+FROM (SELECT consumer, count(*) AS n FROM (SELECT consumer FROM jetbox.inbox WHERE subject <> '' AND consumer <> '$relay' AND cancelled IS NOT TRUE
+	AND ended_as IS DISTINCT FROM 'expired' LIMIT $1) i GROUP BY consumer) i
 FULL JOIN (SELECT consumer, count(*) AS n, min(retry_at) FILTER (WHERE retry_at > clock_timestamp()) AS next_attempt FROM (
 		SELECT DISTINCT ON (message_id, reader) message_id, consumer, reader, retry_at FROM (
 			SELECT message_id, consumer, failed_at, retry_at, CASE WHEN consumer IN (SELECT name FROM jetbox.consumer WHERE queue) THEN '' ELSE consumer END AS reader

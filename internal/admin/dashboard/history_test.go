@@ -186,7 +186,7 @@ func findTheErrorsOfRecoveredJobs(t *testing.T, i *installation, b *browser) {
 
 	b.visit(i.url + "/history")
 	b.see("Handlers in the last day")
-	run(b, chromedp.Click(fmt.Sprintf(`#chart-failed [data-key="%d"]`, at.Unix()), chromedp.ByQuery))
+	run(b, chromedp.Click(chromedp.CSS(fmt.Sprintf(`#chart-failed [data-key="%d"]`, at.Unix()))))
 	b.see("done\tthe ledger is closed")
 	b.activate("jobs.book")
 	b.see("An earlier attempt failed: the ledger is closed")

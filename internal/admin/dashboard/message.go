@@ -121,7 +121,7 @@ func (p *messagePage) tell(story []message.Moment) {
 	case p.Status.Status == message.Merged:
 		p.Now, p.Why = "Merged.", "It was merged into a waiting job with the same unique key."
 	case p.Status.Status == message.Expired && *p.Consumer != deadletter.Relay:
-		p.Now, p.Why = "Expired.", "Its expiry time had passed, so no attempt was started."
+		p.Now, p.Why = "Expired.", "Its expiry time passed before it could finish."
 	case p.Status.Status == message.Expired:
 		p.Now, p.Why = "Expired.", "It exceeded the stream's max_age before a worker processed it."
 	case p.State == jobfilter.Published:

@@ -101,7 +101,7 @@ func (s Status) MergedInto() string {
 }
 
 // tooLate describes a message that a worker has recorded as expired.
-const tooLate = "its expiry time had passed, so no attempt was started"
+const tooLate = "its expiry time passed before it could finish"
 
 // endByRelay returns the state and a description of a message that the relay has merged or expired.
 func endByRelay(result json.RawMessage) (what, text string) {
