@@ -39,7 +39,8 @@ func TestUpgrade_FromTheOtherReleasesLosesDoublesAndRefusesNothing(t *testing.T)
 // upgrade follows the steps of docs/upgrade.md while an application enqueues jobs.
 func upgrade(t *testing.T, release string) {
 	releases := testenv.Releases(t, "..")
-	together := release == releases[len(releases)-1] // only the latest release's daemons can run alongside the new ones
+	// Only daemons with the schema of the latest release can run alongside the new ones.
+	together := exec.CommandContext(t.Context(), "git", "diff", "--quiet", release, releases[len(releases)-1], "--", "../migrations/0*.sql").Run() == nil
 	locksOutbox := slices.Index(releases, release) < firstWithCursors
 	last, next := labsOfTwoVersions(t, release)
 	broker := testenv.NATSURL(t)
