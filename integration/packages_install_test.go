@@ -48,7 +48,7 @@ func TestPackages_RunTheirExamplesWhenInstalledIntoEmptyProjects(t *testing.T) {
 	followInPython := func(t *testing.T, blocks [][]string, interpreter, tasks string) {
 		t.Parallel()
 		d, venv := newProject(t), t.TempDir()
-		mustExecute(t, d.dir, nil, interpreter, "-m", "venv", "--without-pip", "--system-site-packages", venv) // which have pip and the frameworks
+		mustExecute(t, d.dir, nil, interpreter, "-m", "venv", "--without-pip", "--system-site-packages", venv) // the system packages include pip and the frameworks
 		d.env = append(d.env, "PATH="+venv+"/bin:"+os.Getenv("PATH"), "JETBOX_CLONE="+filepath.Dir(dist))
 		offline := "python -m pip install --no-index --find-links " + dist + "/pypi"
 		d.follow(blocks, strings.NewReplacer("pip install", offline, "[binary]", "", "django.tasks", tasks).Replace)
@@ -129,7 +129,7 @@ func quickStarts(t *testing.T, language, heading string) map[string][][]string {
 	return starts
 }
 
-// follow does what the code blocks of a quick start say. The last block starts a worker, which must send a receipt.
+// follow carries out the code blocks of a quick start. The last block starts a worker, which must send a receipt.
 func (d *deployment) follow(blocks [][]string, adapt func(code string) string) {
 	d.t.Helper()
 	for _, block := range blocks[:len(blocks)-1] {

@@ -302,7 +302,7 @@ func TestStdio_CancelsAJobThatHasNotStartedWithinItsTimeout(t *testing.T) {
 	p := startParent(newBareLab(t), hello)
 	p.exec(`SELECT jetbox.enqueue('jobs.late', '{}')`)
 	late := p.hear("job")
-	p.eventually(1, `SELECT count(*) FROM jetbox.at_work WHERE message_id = $1`, late["id"]) // which takes longer than the timeout
+	p.eventually(1, `SELECT count(*) FROM jetbox.at_work WHERE message_id = $1`, late["id"]) // this takes longer than the timeout
 	p.exec(`SELECT jetbox.cancel($1::uuid)`, late["id"])
 	if cancel := p.hear("cancel"); cancel["call"] != late["call"] || cancel["reason"] != "cancelled" {
 		t.Errorf("got %v, want a cancellation of call %v", cancel, late["call"])

@@ -6,5 +6,5 @@ CREATE TABLE jetbox.late_id (
 );
 ALTER TABLE jetbox.late_id REPLICA IDENTITY FULL;
 
--- Whoever may change a schedule may find out which subject it had.
+-- A role that may change a schedule may also read which subject the schedule had.
 GRANT SELECT (name, subject) ON jetbox.repeat TO jetbox_worker;

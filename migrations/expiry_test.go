@@ -52,7 +52,7 @@ func TestExpiry_IsRefusedForUniqueAndPeriodicJobs(t *testing.T) {
 func TestPastFailures_LastAsLongAsTheResult(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
-	id := uuid.NewString() // without a timestamp, so its result expires by the time of processing
+	id := uuid.NewString() // has no timestamp, so its result expires based on when it was processed
 	must(t, db, `SELECT jetbox.fail('worker', $1, 'jobs.a', 'no luck', '1', '{}')`, id)
 	must(t, db, `SELECT jetbox.claim('worker', $1, 'jobs.a')`, id)
 	for _, step := range []struct{ backdate, want string }{

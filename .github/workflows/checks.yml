@@ -53,7 +53,7 @@ jobs:
         with:
           fetch-depth: 0 # tests build the earlier releases
           persist-credentials: false
-      # The checkout belongs to the runner's user, and git refuses to read the repository of another one.
+      # The checkout belongs to the runner's user, and git refuses to read another user's repository.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         with:

@@ -88,7 +88,7 @@ func (g *generator) addVariants(s script) {
 }
 
 // addTransactions lets the application cancel some of the jobs that it has just sent, in transactions that stay open. It also slows
-// down some SQL handlers, so that they hold their row while the application wants it.
+// down some SQL handlers, so that they hold their row while the application tries to update it.
 func (g *generator) addTransactions(s script) (with script) {
 	if g.chance(40) {
 		return s

@@ -82,7 +82,7 @@ type event struct {
 	verb   verb
 	filter filter
 	rule   rule
-	open   span // for cancelInTransaction, the time in which the cancellation had been made and was certainly still open
+	open   span // for cancelInTransaction, the period during which the cancellation was certainly open
 	failed bool // the command reported an error, so it may or may not have taken effect
 }
 

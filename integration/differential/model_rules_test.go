@@ -309,7 +309,7 @@ func obeysOrderAndLimits(h *history, report reporter) {
 			deferred := slices.ContainsFunc(h.runsOf(j.subject), func(r run) bool {
 				return r.outcome == busy && r.widened(0, 2*retryAfter[busy]).overlaps(span{o.sent, mergesAt})
 			})
-			deferred = deferred || h.happened(span{o.sent, mergesAt + slack}, nil, cancelInTransaction) // so is a twin whose cancellation was open
+			deferred = deferred || h.happened(span{o.sent, mergesAt + slack}, nil, cancelInTransaction) // a twin whose cancellation was open also counts as deferred
 			if len(j.runs) > 0 && len(o.runs) > 0 && o.messages.delay == j.messages.delay && !o.failsUnseen() && !unread && !inStream && !deferred &&
 				min(o.runs[0].from, j.runs[0].from) > mergesAt+slack && !h.crashed(span{o.sent, j.runs[0].from}) && !h.happened(span{o.sent, forever}, nil, redrive) {
 				report("a job is not merged into its waiting twin", j, o.name)

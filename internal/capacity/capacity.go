@@ -1,5 +1,5 @@
 // Package capacity limits the concurrent calls of handlers that are in different queues but share a resource, such as the child
-// processes of a worker for Python. A job that finds no room stays in its queue, from which another worker can take it.
+// processes of a Python worker. While the limit is reached, jobs stay in their queue, where another worker can take them.
 package capacity
 
 import (
@@ -8,7 +8,7 @@ import (
 	"sync"
 )
 
-// Waiter is a queue that has been refused a call.
+// Waiter is a queue that could not start a call because the limit was reached.
 type Waiter interface {
 	// Wake tells the queue to try again.
 	Wake()
@@ -28,7 +28,7 @@ func New(size int, subjects []string) *Limit { return &Limit{size: size, subject
 
 type key struct{}
 
-// With returns a context in which a worker obeys l.
+// With returns a context that carries l. A worker that runs under this context observes the limit.
 func With(ctx context.Context, l *Limit) context.Context { return context.WithValue(ctx, key{}, l) }
 
 // From returns the limit in ctx, or nil.

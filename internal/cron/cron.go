@@ -48,7 +48,7 @@ var (
 var parser = cron.MustNewParser(cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor |
 	cron.DomL | cron.DowNth | cron.DowLast | cron.DowOrDom | cron.StepWildcard | cron.StrictDays | cron.AlignEvery | cron.DSTSkip).WithMaxSearchYears(50)
 
-// Parse reads an expression of five fields, or of six that begin with the second, a word such as @daily, or @every 10s.
+// Parse reads an expression of five fields (or six, with the seconds first), a word such as @daily, or @every 10s.
 // Fields may be aligned, as in a crontab.
 func Parse(expr, zone string) (Schedule, error) {
 	expr = strings.Join(strings.Fields(expr), " ")

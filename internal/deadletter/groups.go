@@ -90,7 +90,7 @@ const pastGroupsSQL = `WITH recent AS MATERIALIZED (
 	FROM recent f ` + PastEndSQL + `)` + groupSQL
 
 const (
-	// PastEndSQL joins a row f of jetbox.past_failure with i, the record of its job in the inbox.
+	// PastEndSQL joins a row f of jetbox.past_failure with its job's row i in the inbox.
 	PastEndSQL = `CROSS JOIN LATERAL (SELECT * FROM jetbox.inbox i WHERE i.message_id = f.message_id AND i.day = jetbox.inbox_day(f.message_id)
 		ORDER BY i.subject = '', i.consumer <> f.consumer LIMIT 1) i`
 	// PastStateSQL is the state of that job.

@@ -34,7 +34,7 @@ type Message struct {
 	ExpiresAt   time.Time
 }
 
-// ExpiresAtHeader is the header for Message.ExpiresAt. It equals wire.ExpiresAtHeader, whose package depends on NATS.
+// ExpiresAtHeader is the header for Message.ExpiresAt. It duplicates wire.ExpiresAtHeader, because package wire depends on NATS.
 const ExpiresAtHeader = "Job-Expires-At"
 
 // ErrPayload means that a message has neither or both of Payload and Bytes.

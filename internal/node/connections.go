@@ -29,11 +29,11 @@ type Parts struct {
 // page cannot delay jobs. docs/production.md lists the same figures.
 type Budget struct {
 	Standby int // the relay, while it is not the leader
-	Leader  int // what the relay opens in addition as the leader
+	Leader  int // the relay's additional connections while it is the leader
 	API     int
 	Pages   int // the dashboard and the metrics
 	Worker  int // the worker's pool
-	Extra   int // what the worker's pool may add while Postgres has room
+	Extra   int // the connections that the worker's pool may add while Postgres has room
 	Listing int // for the list of running calls, while the worker's pool is exhausted
 }
 
@@ -81,7 +81,7 @@ func NewBudget(ctx context.Context, parts Parts, limit int, log *slog.Logger) Bu
 // Total returns how many connections the process can open as the leader. It omits Extra, which cannot exhaust Postgres.
 func (b Budget) Total() int { return b.Standby + b.Leader + b.API + b.Pages + b.Worker + b.Listing }
 
-// OpenWorkerPool returns the worker's pool, which has the configuration db apart from its size.
+// OpenWorkerPool returns the worker's pool, which is configured like db except for its size.
 func (b Budget) OpenWorkerPool(ctx context.Context, db *pgxpool.Config) (*pgxpool.Pool, error) {
 	db = db.Copy()
 	db.ConnConfig.OnNotice = inbox.OnNotice

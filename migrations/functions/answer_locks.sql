@@ -22,7 +22,7 @@ BEGIN
 END $$;
 
 -- any_cancellation_is_open reports whether another open transaction has cancelled a job. Each such transaction holds this advisory lock in
--- shared mode, so the usual answer costs almost nothing. Two simultaneous calls can make each other return true, which is harmless.
+-- shared mode, so the usual case costs almost nothing. Two simultaneous calls can make each other return true, which is harmless.
 -- The lock is taken and released in one expression, which a query cancellation cannot interrupt.
 CREATE OR REPLACE FUNCTION jetbox.any_cancellation_is_open() RETURNS boolean LANGUAGE sql AS $$
 	SELECT CASE WHEN pg_try_advisory_lock(hashtext('jetbox.cancel')) THEN NOT pg_advisory_unlock(hashtext('jetbox.cancel')) ELSE true END

@@ -9,7 +9,7 @@ CREATE OR REPLACE FUNCTION jetbox.once_id(subject text, once_key text) RETURNS u
 $$;
 
 -- admit_ids lets jobs run even though their IDs have the timestamp of another day, as the UUIDv7 of last year's order does. It pins
--- the IDs that have no partition in the inbox, and notes the others, which drop_week pins later. See retention.sql.
+-- the IDs that have no partition in the inbox, and records the others for drop_week to pin later. See retention.sql.
 CREATE OR REPLACE FUNCTION jetbox.admit_ids(ids uuid[]) RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 BEGIN
 	PERFORM jetbox.pin_ids(ids);

@@ -1,6 +1,6 @@
 -- The failures of finished jobs. delete_expired removes them together with the job's result. A dead letter has its own copy of its failures.
 
--- end_attempts deletes the rows of finished jobs from failed_attempt, and keeps the first and the last nine failures of each job that is
+-- end_attempts deletes the rows of finished jobs from failed_attempt, and keeps the first failure and the last nine of each job that is
 -- not a dead letter. A consumer_name of NULL means all consumers.
 CREATE OR REPLACE FUNCTION jetbox.end_attempts(consumer_name text, ids uuid[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$

@@ -106,9 +106,9 @@ func OpenPipe(in io.Reader, out io.Writer) (*Pipe, Hello, error) {
 	return p, hello, nil
 }
 
-// Listen passes the parent's replies to their calls, and its capacity to limit, which is nil if the first line had none. It calls stop when
-// the parent asks for a shutdown. It returns when the input has ended or has violated the protocol. The calls in flight then never return,
-// so the process must exit.
+// Listen passes the parent's replies to their calls, and applies changes of capacity to limit, which is nil if the first line set no
+// capacity. It calls stop when the parent asks for a shutdown. It returns when the input has ended or has violated the protocol. The calls
+// in flight then never return, so the process must exit.
 func (p *Pipe) Listen(stop func(), limit *capacity.Limit) error {
 	for n := 2; ; n++ {
 		line, err := p.in.ReadBytes('\n')

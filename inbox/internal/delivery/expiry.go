@@ -27,7 +27,7 @@ func (d *Delivery) ExpireIfLate() bool {
 	return true
 }
 
-// wakeAtExpiry shortens the delay of d's outcome, so that a job that cannot run again in time does not hold its key until its retry.
+// wakeAtExpiry shortens the delay of d's outcome, so that a job that cannot run again in time does not block its key until the retry.
 func (d *Delivery) wakeAtExpiry() {
 	if left, expires := d.timeLeft(); expires {
 		d.Outcome.Delay = min(d.Outcome.Delay, max(left, 0)+time.Millisecond)

@@ -83,7 +83,8 @@ func (s *Slot) Free(ctx context.Context, returned <-chan struct{}, report func(e
 	s.passOn(s.of.freed)
 }
 
-// Leave passes the slot to a new goroutine after its call has returned. Unlike Free, it has no limit, because no handler keeps running.
+// Leave passes the slot to a new goroutine after its call has returned. Unlike Free, it does not limit how many slots are passed on,
+// because no handler is still running.
 func (s *Slot) Leave() {
 	if !s.IsFreed() {
 		unlimited := make(chan struct{}, 1)

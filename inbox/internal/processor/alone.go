@@ -145,7 +145,7 @@ func (p *Processor) attempt(ctx context.Context, d *delivery.Delivery) (unlist f
 	if err := p.finishIfAnswered(ctx, d); err != nil {
 		return unlist, err
 	}
-	if d.RunsOutside() && !d.ExpireIfLate() { // d may have been passed its turn, or have waited for memory, since it was screened
+	if d.RunsOutside() && !d.ExpireIfLate() { // since it was screened, d may have waited for memory or been handed its turn
 		if unlist, err = p.callOutside(ctx, d); err != nil {
 			return unlist, err
 		}

@@ -95,7 +95,7 @@ var (
 const longestPoll = time.Second
 
 // awaitOpenAnswer is called after d's handler has returned. If an open transaction has answered or cancelled d, it waits for that
-// transaction to end, because that overrides the reply if it commits. A slow application must not stop other jobs, so the function polls
+// transaction to end, because its commit would override the reply. A slow application must not block other jobs, so the function polls
 // instead of waiting for the lock, and vacates the call's slot after about a second.
 func (p *Processor) awaitOpenAnswer(ctx context.Context, d *delivery.Delivery) error {
 	attrs := d.Attrs(d.Failure)
@@ -119,7 +119,7 @@ func (p *Processor) awaitOpenAnswer(ctx context.Context, d *delivery.Delivery) e
 }
 
 // yieldToLock is called after d's transaction has been rolled back because another transaction holds d's row in the inbox. It defers
-// d without using an attempt. If d's outcome is final, it waits before the next try instead.
+// d without using an attempt. If d already has a final outcome, yieldToLock instead waits before the caller retries.
 func (p *Processor) yieldToLock(ctx context.Context, d *delivery.Delivery) error {
 	if !d.Finished {
 		d.Finish(nil, verdict.Busy(0, errContested))

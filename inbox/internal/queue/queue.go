@@ -58,7 +58,8 @@ func New(n, limit int) *Queue {
 // must call its LeaveWindow. UseWindows must be called before the first Put.
 func (q *Queue) UseWindows() { q.windowed = true }
 
-// Share makes a queue that uses windows also hold back a message while l is full. It must be called before the first Put.
+// Share adds the shared limit l to a queue that uses windows, so that the queue also holds back messages while l is full.
+// It must be called before the first Put.
 func (q *Queue) Share(l *capacity.Limit) { q.shared = l }
 
 // Wake dispatches the batches that have become due.

@@ -6,7 +6,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// MaxBackground is how many of a pool's connections background tasks can hold.
+// MaxBackground is the maximum number of connections that background tasks can hold in one pool.
 const MaxBackground = 2
 
 type (
@@ -19,7 +19,7 @@ type (
 func Patient(ctx context.Context) context.Context { return context.WithValue(ctx, patientKey{}, true) }
 
 // Background is like Patient, but for tasks that jobs do not depend on. Together they hold at most MaxBackground connections, so they
-// cannot stop jobs if they are slow or blocked.
+// cannot delay jobs even when they are slow or blocked.
 func Background(ctx context.Context) context.Context {
 	return context.WithValue(Patient(ctx), backgroundKey{}, true)
 }
@@ -30,7 +30,7 @@ type backgroundLimit chan struct{}
 // holdsToken is the key in a connection's CustomData that is present while a background task holds the connection.
 const holdsToken = "jetbox.background"
 
-// TraceAcquireStart is called by pgxpool, which fails the caller afterwards if ctx is done.
+// TraceAcquireStart is called by pgxpool, which then returns an error to its caller if ctx is done.
 func (l backgroundLimit) TraceAcquireStart(ctx context.Context, _ *pgxpool.Pool, _ pgxpool.TraceAcquireStartData) context.Context {
 	if ctx.Value(backgroundKey{}) == nil {
 		return ctx

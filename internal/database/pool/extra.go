@@ -10,8 +10,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// extra decides whether a busy pool may open more connections than its regular size. Each of them needs its own check that Postgres has
-// room, so many processes that grow at the same time cannot exhaust it.
+// extra decides whether a busy pool may open more connections than its regular size. Each extra connection needs a new check that
+// Postgres has room, so that many processes growing at the same time cannot exhaust its connections.
 type extra struct {
 	regular int32
 	allowed atomic.Bool               // the latest check has found room, and no connection has been opened since

@@ -1,5 +1,5 @@
-// Command skips reads the output of go test -json, and prints the tests that were skipped. It fails if a test was skipped
-// although it needs neither the internet, Docker nor .NET, so that a missing prerequisite cannot pass for a success.
+// Command skips reads the output of go test -json, and prints the tests that were skipped. It fails if a skipped test does not
+// need the internet, Docker or .NET, so that a missing prerequisite cannot be mistaken for success.
 package main
 
 import (
@@ -12,7 +12,7 @@ import (
 	"strings"
 )
 
-// notACheck begins the reason of a test function that is really a tool, such as a benchmark, and runs only on request.
+// notACheck is the prefix of the skip reason for test functions that are really tools, such as benchmarks, and run only on request.
 const notACheck = "not a check"
 
 var (

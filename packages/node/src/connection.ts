@@ -25,7 +25,7 @@ export type Address = { DATABASE_URL: string | undefined } | { DATABASE_URL_FILE
 
 const refreshInterval = 15_000
 
-/** Calls `use` with the daemon's address. Secrets that it needs as files are in a private directory until then. */
+/** Calls `use` with the daemon's connection variables. Secret files stay in a private directory while `use` runs. */
 export async function withAddress(
   current: () => Promise<Connection>,
   env: NodeJS.ProcessEnv,
@@ -108,7 +108,7 @@ function sslMode({ tls, anyHostName }: Connection): string | undefined {
   return !verifies ? 'require' : anyHostName ? 'verify-ca' : 'verify-full'
 }
 
-/** Returns DATABASE_URL in place of the pool's settings, unless it protects the connection less than they do. */
+/** Returns DATABASE_URL in place of the pool's settings, unless its TLS mode is weaker than the pool's. */
 function fallback(
   setting: string,
   connection: Connection,

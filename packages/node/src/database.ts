@@ -26,7 +26,7 @@ export async function sourceOf<Tx>(database: Database<Tx, unknown>): Promise<Sou
 }
 
 const missingSchema = ['3F000', '42883']
-/** In the errors of jetbox's rules, this follows a sentence that already explains the rule. */
+/** The suffix of jetbox's validation errors. It is redundant, because the message already explains the rule. */
 const constraintName = / \(constraint "\w+"\)/
 
 /** Runs one of jetbox's statements, which needs the given role, and explains the errors that the caller can fix. */
@@ -55,7 +55,7 @@ export async function query<Db>(
     for (const each of causes(error)) each.message = each.message.replace(constraintName, '')
     const invalidJob = cause?.message.match(/job at index \d+.*/)
     if (invalidJob) throw explained(invalidJob[0])
-    // Drizzle's error has the statement and its payload instead of the explanation.
+    // Drizzle's error quotes the statement and its payload instead of the explanation.
     throw cause && !String(error).includes(cause.message) ? explained(cause.message) : error
   }
 }

@@ -8,7 +8,7 @@ import { isLoaded } from './resolve.cjs'
 export interface Driver<Tx extends Db, Db = Tx> extends Database<Tx, Db> {
   /** Runs statements outside of any transaction. */
   root?: Db
-  /** The methods of which the library's clients and transactions have at least one. */
+  /** Method names that identify the library's clients and transactions. Each of them has at least one. */
   methods?: string[]
   /** Whether tx refuses statements after its transaction ends, which allows a rollback while a handler is running. */
   revokesTx?: boolean
@@ -18,7 +18,7 @@ export interface Driver<Tx extends Db, Db = Tx> extends Database<Tx, Db> {
   pipelined?<Result>(first: string, work: Work<Tx, Result>): Promise<Result>
   /** Like `transaction`, with the same guarantees, for a transaction that another library opens. See `openedBy`. */
   adopt?<Result>(open: Open<Tx>, work: (tx: Tx) => Promise<Result>): Promise<Result>
-  /** Names a library for implicit transactions that the application uses, and that does not know about this driver's. */
+  /** Names an implicit-transaction library that the application uses but that cannot see this driver's transactions. */
   bypassed?(): string | undefined
 }
 

@@ -1,4 +1,4 @@
-// Support for libraries that pass a transaction implicitly, such as those with a decorator @Transactional.
+// Support for libraries that pass a transaction implicitly, such as those with a @Transactional decorator.
 import type { Database } from './database.js'
 import { adapter, driverOf, type Open } from './driver.js'
 

@@ -22,7 +22,7 @@ const isolationLevel = 'READ COMMITTED' as Transaction.ISOLATION_LEVELS
 
 /**
  * Sequelize forgets its implicit transaction after a rollback, so a handler that is still running would write outside of
- * it. Work therefore gets a context of its own, which keeps the transaction unless it commits.
+ * it. `work` therefore runs in its own context, which keeps referring to the transaction unless that commits.
  */
 function keepImplicit<Result>(
   namespace: Namespace,

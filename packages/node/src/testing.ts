@@ -31,7 +31,7 @@ const xidSQL = 'SELECT pg_current_xact_id()::text AS xid'
 /** The headers that a next step does not inherit, as listed in docs/steps.md. */
 const ownHeader = /^(content-.*|(repr-)?digest|etag|ce-.*|scheduled-at|job-expires-at)$/i
 
-/** Whether the job's expiry time has passed when it is due. */
+/** Whether the job's expiry time has passed by the time the job is due. */
 function isLate({ headers, runAt }: EnqueuedJob): boolean {
   return Date.parse(headers[expiryHeader] ?? '') <= Math.max(Date.now(), runAt?.getTime() ?? 0)
 }

@@ -15,7 +15,7 @@ const scopes = new WeakMap<DataSource, Scope>()
 
 /**
  * Libraries forget their implicit transaction when it ends, so a handler that is still running would write outside of it.
- * TypeORM needs a new query runner for that, which this refuses.
+ * Such a write needs a new query runner, so this function patches the data source to refuse to create one.
  */
 function scopeOf(dataSource: DataSource): Scope {
   const known = scopes.get(dataSource)
@@ -30,7 +30,7 @@ function scopeOf(dataSource: DataSource): Scope {
   return scope
 }
 
-/** The runner of the transaction whose work is the calling code. */
+/** The query runner of the transaction in whose `work` callback the calling code is running. */
 const working = new AsyncLocalStorage<QueryRunner>()
 
 /** Sends the runner's statements to the guard, except for those that subscribers run after the commit. */

@@ -55,7 +55,7 @@ export interface JobOptions<Result = unknown, Refusal = unknown> extends Rule {
   cron?: string
   /** The time zone of `cron`. The default is UTC. */
   timeZone?: string
-  /** The limit for one attempt. The default is 30 seconds. */
+  /** The time limit for one attempt. The default is 30 seconds. */
   timeout?: string
   /** How long a failing job is retried. The default is one day. */
   giveUpAfter?: string

@@ -1,4 +1,4 @@
-"""Runs on Python 3.14, where an annotation may have names that do not exist when a function is defined."""
+"""Runs on Python 3.14, where an annotation may use names that do not exist when a function is defined."""
 
 import sys
 import unittest

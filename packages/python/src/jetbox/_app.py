@@ -125,7 +125,7 @@ class Jetbox(Client[Tx]):
         return choose_source(self._db, self._env.get("DATABASE_URL") or self._url)
 
     def _environment(self) -> dict[str, str]:
-        """Return the variables for a short command."""
+        """Return the environment variables for a short-lived jetbox command."""
         return self._env | {"DATABASE_URL": self._source().url}
 
     def migrate(self) -> None:

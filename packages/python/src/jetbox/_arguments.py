@@ -41,7 +41,7 @@ def split_headers(headers: Mapping[str, str] | None) -> tuple[dict[str, str], Fo
 
 
 def signature(function: Callable[..., object], *, follow_wrapped: bool = True) -> inspect.Signature:
-    """Like inspect.signature, but an annotation may have names that are imported only under TYPE_CHECKING."""
+    """Like inspect.signature, but an annotation may use names that are imported only under TYPE_CHECKING."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format
 

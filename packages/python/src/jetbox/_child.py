@@ -95,7 +95,7 @@ def _serve(pipe: Connection, load: Loader) -> None:
         threading.Thread(target=_listen, args=[pipe, threads, interrupt], name="jetbox-pipe", daemon=True).start()
         adapter(handlers.db)._label_sessions(setup["label"])
         monitor.run(enter(pool, adapter(handlers.db)._opened()))
-        with handled(interrupter.raise_if_due):  # only now, because importing the application may replace a handler
+        with handled(interrupter.raise_if_due):  # late, because importing the application may replace signal handlers
             send('{"type":"ready"}')
             threads.serve()
         monitor.run(pool.aclose())

@@ -18,7 +18,7 @@ _PASSED = (
     *("channel_binding", "require_auth", "krbsrvname", "connect_timeout"),
 )
 
-# Security settings that the daemon does not support, each with its variable and its harmless values.
+# Security settings that the daemon does not support, each with its environment variable and its harmless values.
 _UNSUPPORTED: dict[str, tuple[str, tuple[str, ...]]] = {
     "sslcrl": ("PGSSLCRL", ()),
     "sslcrldir": ("PGSSLCRLDIR", ()),
@@ -35,7 +35,10 @@ TLS_LEVELS = ("disable", "require", "verify-ca", "verify-full")
 
 
 class CannotPass(JetboxError):
-    """tls is the least sslmode of a connection string that could replace the settings, or None if none could."""
+    """A setting cannot be passed to the daemon.
+
+    tls is the weakest sslmode that a connection string needs to replace the settings, or None if no string can.
+    """
 
     def __init__(self, setting: str, tls: str | None) -> None:
         super().__init__(

@@ -112,7 +112,7 @@ def has_label(connection: Any, label: str) -> bool:
 
 @contextmanager
 def warning_about_long_wait() -> Iterator[None]:
-    """Enclose code that may have to wait for a connection of an exhausted pool."""
+    """Log a warning if the enclosed code waits too long for a connection from an exhausted pool."""
     timer = threading.Timer(_LONG_WAIT, _warn_about_wait)
     timer.daemon = True
     timer.start()
@@ -186,7 +186,7 @@ class SQL:
 
 
 def _omit_constraint(error: BaseException | None) -> None:
-    """Reduce the message to jetbox's sentence. The error keeps its class, which the application may catch."""
+    """Reduce the message to jetbox's explanation. The error keeps its class, which the application may catch."""
     while error:
         error.args = tuple(_CONSTRAINT.sub("", part) if isinstance(part, str) else part for part in error.args)
         if hasattr(error, "hide_parameters"):  # SQLAlchemy would quote the payload

@@ -30,7 +30,7 @@ class Call(Protocol):
 
 @dataclass(frozen=True)
 class Definition:
-    """Its options name the next steps by subject."""
+    """A kind of job. Its options refer to the next steps by subject."""
 
     name: str
     options: Mapping[str, Any]

@@ -18,12 +18,12 @@ _SETS = (set, frozenset)
 
 
 class Difference(NamedTuple):
-    text: str  # has the names of classes and fields, but no values
+    text: str  # contains the names of classes and fields, but no values
     is_conversion: bool
 
 
 def differences(passed: Any, arrives: Any, hint: Any, field: str = "") -> Iterator[Difference]:
-    """field names the field of a model or dataclass that contains the value, and is empty outside of those."""
+    """Yield the differences. field is the model or dataclass field that contains the value, or empty if none does."""
     kind, other = type(passed), type(arrives)
     subject = f"{kind.__name__} in {field}" if field else kind.__name__
     # Outside of an object, plain JSON is input for the validators, such as a string for a UUID.
@@ -105,6 +105,6 @@ def _equal(passed: Any, arrives: Any) -> bool:
     if isinstance(passed, datetime | time) and type(passed) is type(arrives):
         return bool(passed.isoformat() == arrives.isoformat())  # a named zone arrives as its offset
     if type(passed) is type(arrives) and inspect.getattr_static(passed, "__eq__") is object.__eq__:
-        return True  # its instances cannot be compared
+        return True  # instances of this class cannot be compared
     # An array compares its elements, and NaN differs from itself.
     return (passed == arrives) is not False or (passed != passed and arrives != arrives)

@@ -39,7 +39,7 @@ class EnqueueOptions(TypedDict, total=False):
     once_key: str | None
     """Any string. A job of the same kind that is enqueued again with this key does not run again."""
     id: JobID | None
-    """Any UUID. All kinds of job share their IDs, and only the first job with an ID runs, so prefer once_key."""
+    """Any UUID. IDs are global, and only the first job with a given ID runs, so prefer once_key."""
     wait: timedelta | str | None
     """Delays a job that has a unique key, so that its duplicates are merged into it."""
     longest_wait: timedelta | str | None

@@ -1,6 +1,6 @@
 """A script that kills the process groups of a worker's children when the worker ends, even by SIGKILL.
 
-Its input has the ID of each group twice: when the child has started, and when the worker itself has killed the group.
+It reads each group's ID twice: once when the child has started, and again when the worker itself has killed the group.
 """
 
 import os

@@ -37,7 +37,7 @@ class Cancelled(Exception):
 class Interrupted(Cancelled, KeyboardInterrupt):
     """Raised in a cancelled job that is still running in a child process.
 
-    It is also a KeyboardInterrupt, on which psycopg cancels its statement and keeps the connection usable.
+    It is also a KeyboardInterrupt, which makes psycopg cancel its statement and keep the connection usable.
     """
 
 

@@ -108,7 +108,7 @@ class Processes:
             self._send(json.dumps({"type": "capacity", "capacity": self._capacity}))
 
     def _feed(self, child: Child) -> None:
-        """Pass jobs to child until it must be replaced, or until close."""
+        """Pass jobs to child until it must be replaced, or until close is called."""
         spent = False
         while not spent:
             if (call := self._calls.get()) is None:

@@ -41,7 +41,7 @@ class EntryPoint:
         if not main.__spec__ and (script := getattr(main, "__file__", None)):
             for i, argument in enumerate(arguments):
                 if Path(argument).name == Path(script).name:
-                    arguments[i] = script  # which is absolute, in case it has changed the working directory
+                    arguments[i] = script  # an absolute path, in case the working directory has changed
                     break
         return EntryPoint([sys.executable, *arguments])
 
@@ -129,7 +129,7 @@ class Child:
         raise ProcessDied(f"the process was killed by {name}")
 
     def end(self, timeout: float) -> int:
-        """Ask the child to exit, kill it unless it does so within timeout, and return its exit code."""
+        """Ask the child to exit, kill it if it is still running after timeout, and return its exit code."""
         if not self._pipe.closed:
             if timeout:
                 self.send({"type": "stop"})

@@ -47,7 +47,7 @@ def _job(row: Mapping[str, Any]) -> EnqueuedJob:
 
 
 def _is_late(job: EnqueuedJob) -> bool:
-    """Report whether the job's expiry time has passed when it is due."""
+    """Report whether the job's expiry time has passed by the time the job is due."""
     now, expires_at = datetime.now(UTC), parse_time(job.headers.get(EXPIRY_HEADER))
     return expires_at is not None and expires_at <= max(now, job.run_at or now)
 

@@ -31,7 +31,7 @@ def is_converted(kind: object) -> bool:
 
 
 def mentions(hint: Any, wanted: Callable[[object], bool], outer: tuple[Any, ...] = ()) -> bool:
-    """Report whether an annotation has a wanted class, apart from the fields of models and dataclasses."""
+    """Report whether an annotation mentions a wanted class, ignoring the fields of models and dataclasses."""
     parts = [*get_args(hint), getattr(hint, "__supertype__", None), getattr(hint, "__value__", None)]  # NewType, type
     if hasattr(hint, "__required_keys__"):  # TypedDict
         parts += get_type_hints(hint).values()

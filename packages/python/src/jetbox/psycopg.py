@@ -150,7 +150,7 @@ class Psycopg(_Pooled):
             return self.query(connection, sql, params)
 
     def _label_sessions(self, label: str) -> None:
-        take = self.pool.getconn  # the pool may be open already, so its callback configure would miss connections
+        take = self.pool.getconn  # the pool may be open already, so its configure callback would miss connections
 
         def getconn(*args: Any, **kwargs: Any) -> Any:
             connection = take(*args, **kwargs)

@@ -50,7 +50,7 @@ def _capture(dialect: object, record: object, cargs: list[Any], cparams: dict[st
 
 
 def _tls_of_connection(connection: Any) -> str | None:
-    """Only psycopg 2 and 3 reveal the settings of a connection. Any other may have the strictest ones."""
+    """Return the connection's TLS level. Only psycopg 2 and 3 expose it, so assume the strictest for other drivers."""
     info = getattr(connection, "info", None)
     if info and hasattr(info, "get_parameters"):
         return tls_of(info.get_parameters())
@@ -212,7 +212,7 @@ class _Sessions(Adapter):
         return None
 
     def _watching_pool(self, tx: Any) -> AbstractContextManager[None]:
-        """A session takes its connection from the pool only when it runs its first statement."""
+        """Warn about a long wait for the pool. A session takes a connection only when it runs its first statement."""
         pool = getattr(self._sessions.kw.get("bind"), "pool", None)
         is_exhausted = isinstance(pool, QueuePool) and not pool.checkedin() and pool.checkedout() >= pool.size()
         return warning_about_long_wait() if is_exhausted and hasattr(tx, "get_bind") else nullcontext()
@@ -230,7 +230,7 @@ class _Sessions(Adapter):
 
     def _label_sessions(self, label: str) -> None:
         def checkout(connection: Any, record: Any, proxy: object) -> None:
-            if label not in record.info:  # which is cleared with each new connection
+            if label not in record.info:  # record.info is cleared for each new connection
                 label_session(connection, label)
                 record.info[label] = True
 

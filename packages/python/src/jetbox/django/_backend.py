@@ -62,7 +62,7 @@ class Backend(BaseTaskBackend):
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
-        self.options = params.get("OPTIONS", {})  # which the unsupported versions of the backport do not set
+        self.options = params.get("OPTIONS", {})  # unsupported versions of the backport do not set this
         self.database = DjangoDatabase(self.options.get("database", "default"))
         self._sql = SQL(self.database, None, False)
         self._tasks = _tasks.setdefault(alias, {})

@@ -33,7 +33,7 @@ class DjangoDatabase(Adapter):
         return jobs  # each thread has one connection, which it keeps until its task ends
 
     def _has_password_function(self) -> bool:
-        """A database backend for tokens overrides get_connection_params."""
+        """Report whether the backend overrides get_connection_params, as backends for token authentication do."""
         return not type(connections[self.alias]).get_connection_params.__module__.startswith("django.")
 
     def query(self, tx: None, sql: str, params: Params) -> list[str]:

@@ -35,7 +35,7 @@ def setup() -> object:
 
 @task
 def reuse() -> object:
-    """Return whether the thread's cache client is still its first, and the variable that an earlier task has set."""
+    """Return whether the thread's cache client is unchanged, and the variable that an earlier task has set."""
     leaked = _variable.get()
     _variable.set("leaked")
     return [vars(_thread).setdefault("cache", caches["default"]) is caches["default"], leaked]

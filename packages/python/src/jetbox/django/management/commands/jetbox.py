@@ -34,7 +34,7 @@ class Command(BaseCommand):
         add("command", nargs=argparse.REMAINDER, help="A jetbox command and its arguments.")
 
     def run_from_argv(self, argv: list[str]) -> None:
-        if sys.platform != "win32":  # where a command cannot inherit a pipe
+        if sys.platform != "win32":  # on Windows, a command cannot inherit a pipe
             self._entry_point = EntryPoint.current()
         super().run_from_argv(argv)
 
