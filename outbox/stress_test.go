@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -31,13 +32,13 @@ type writer struct {
 
 var errAbort = errors.New("abort")
 
-func (w *writer) run(ctx context.Context, until time.Time) error {
+func (w *writer) run(ctx context.Context, stop *atomic.Bool) error {
 	conn, err := w.l.db.Acquire(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Release()
-	for i := 0; time.Now().Before(until); i++ {
+	for i := 0; !stop.Load(); i++ {
 		err := w.transact(ctx, conn.Conn(), fmt.Sprintf("w%d-%d", w.id, i))
 		if err != nil && !errors.Is(err, errAbort) {
 			return fmt.Errorf("writer %d: %w", w.id, err)
@@ -130,11 +131,15 @@ func TestRelay_MissesDoublesAndInvertsNothingUnderStress(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	g, ctx := errgroup.WithContext(t.Context())
-	until := time.Now().Add(5 * time.Second)
+	var stop atomic.Bool
+	defer stop.Store(true)
 	for i, hold := range []time.Duration{5, 5, 5, 20, 20, 50, 200, 1500, 3000} {
 		w := &writer{l: l, id: i, hold: hold * time.Millisecond, rand: rand.New(rand.NewPCG(seed, uint64(i)))}
-		g.Go(func() error { return w.run(ctx, until) })
+		g.Go(func() error { return w.run(ctx, &stop) })
 	}
+	time.Sleep(5 * time.Second)
+	testenv.Eventually(t, "enough commits", func() bool { return ctx.Err() != nil || ask[int](l, `SELECT sum(v) FROM acct`) >= 200 }) // a busy machine needs longer
+	stop.Store(true)
 	if err := g.Wait(); err != nil {
 		t.Fatal(err)
 	}

@@ -104,9 +104,13 @@ func (p *Processor) queueWrites(b *pgx.Batch, s *settlement, attempts map[*deliv
 	}
 	// Write to the inbox first. If another worker has finished one of the messages, the write violates the inbox's
 	// primary key. This transaction then fails before it has locked that message's rows in any other table.
-	b.Queue(store.LimitLockWaitsSQL)
-	p.recordEnds(b, s)
-	b.Queue(store.AllowLockWaitsSQL)
+	if len(s.awaiting) > 0 || slices.ContainsFunc(slices.Concat(s.done, s.dead), func(d *delivery.Delivery) bool { return d.Shared }) {
+		b.Queue(store.LimitLockWaitsSQL)
+		p.recordEnds(b, s)
+		b.Queue(store.AllowLockWaitsSQL)
+	} else {
+		p.recordEnds(b, s) // its usual statement limits its own waits
+	}
 	p.updateLeftovers(b, s)
 	p.Inbox.TakeSteps(b, s.done, s.dead, attempts)
 	p.Inbox.EndPayloads(b, s.done)

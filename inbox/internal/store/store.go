@@ -44,11 +44,16 @@ type Worker struct {
 // the COMMIT durable. The condition is always true. It makes Postgres call exclude_answers once, before it inserts any row.
 //
 // The CASE is jetbox.inbox_day. Record sorts the IDs and computes their days, because Postgres would have to set up both for every execution.
+//
+// The statement has the effect of LimitLockWaitsSQL while it inserts, which saves two statements in every transaction.
 const recordSQL = `
+WITH limited AS MATERIALIZED (SELECT current_setting('lock_timeout') AS before, set_config('lock_timeout', '250ms', true)), recorded AS (
 INSERT INTO jetbox.inbox (message_id, consumer, day, subject, result, ended_as)
 SELECT id, $1, CASE WHEN day BETWEEN current_date - 1 AND current_date + 1 OR day = '-infinity' THEN day ELSE jetbox.look_up_day(id) END, subject, result::json, ended_as
 FROM (SELECT unnest($2::uuid[]), unnest($3::text[]), unnest($4::text[]), unnest($5::text[]), unnest($8::date[])) AS k (id, subject, result, ended_as, day)
-WHERE (SELECT CASE WHEN $6::uuid[] <> '{}' THEN num_nulls(jetbox.exclude_answers($1, $6, $7)) >= 0 ELSE true END)`
+WHERE (SELECT CASE WHEN $6::uuid[] <> '{}' THEN num_nulls(jetbox.exclude_answers($1, $6, $7)) >= 0 ELSE true END FROM limited)
+RETURNING 1)
+SELECT set_config('lock_timeout', (SELECT before FROM limited), true) FROM (SELECT count(*) FROM recorded) AS after_the_insert`
 
 // idDay is like jetbox.id_day.
 func idDay(d *delivery.Delivery) pgtype.Date {

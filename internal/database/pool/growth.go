@@ -74,12 +74,12 @@ func (g *growth) admits(db *pgxpool.Pool) bool {
 }
 
 // TraceAcquireEnd is called by pgxpool.
-func (g *growth) TraceAcquireEnd(ctx context.Context, _ *pgxpool.Pool, end pgxpool.TraceAcquireEndData) {
+func (g *growth) TraceAcquireEnd(ctx context.Context, db *pgxpool.Pool, end pgxpool.TraceAcquireEndData) {
 	if database.IsOutOfConnections(end.Err) {
 		g.from.Store(new(time.Now().Add(growPeriod)))
 	}
 	g.admitted.Add(-1)
 	if end.Conn != nil {
-		g.extra.check(ctx, end.Conn)
+		g.extra.check(ctx, db, end.Conn)
 	}
 }
