@@ -93,7 +93,7 @@ WITH RECURSIVE parsed (catalog, oid, name, tree) AS (
 	JOIN pg_catalog.pg_class c ON c.oid = o.relation AND c.relkind <> 'm' AND c.relnamespace <> 'jetbox'::regnamespace
 ), fires (relation, function, defers, on_truncate) AS (
 	SELECT tgrelid, tgfoid, tgdeferrable, tgtype & 32 > 0 FROM pg_catalog.pg_trigger
-	WHERE (NOT tgisinternal OR tgdeferrable) AND tgname <> 'settle_deleted' -- jetbox's own deferred trigger needs no early check
+	WHERE (NOT tgisinternal OR tgdeferrable) AND tgname NOT IN ('settle_deleted', 'release_at_commit') -- jetbox's own deferred triggers need no early check
 	UNION SELECT l.parent, f.function, f.defers, f.on_truncate FROM fires f JOIN (
 		SELECT inhrelid, inhparent, true FROM pg_catalog.pg_inherits
 		UNION ALL SELECT tgconstrrelid, tgrelid, false FROM pg_catalog.pg_trigger WHERE tgisinternal AND tgfoid::regproc::text ~ 'RI_FKey_.*_del'
