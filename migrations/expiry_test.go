@@ -67,3 +67,13 @@ func TestPastFailures_LastAsLongAsTheResult(t *testing.T) {
 		}
 	}
 }
+
+func TestExpiry_IsReportedAlthoughAnotherQueueHasARecordOfTheJob(t *testing.T) {
+	t.Parallel()
+	db, id := testenv.Database(t), uuid.New()
+	must(t, db, `INSERT INTO jetbox.inbox (message_id, consumer, day, subject, ended_as)
+		VALUES ($1, 'worker', '-infinity', 'jobs.a', 'expired'), ($1, 'worker-bulk', '-infinity', '', NULL)`, id)
+	if got := testenv.Value[string](t, db, `SELECT jetbox.job($1) ->> 'state'`, id); got != "expired" {
+		t.Errorf("the job is %s, want expired", got)
+	}
+}

@@ -57,7 +57,7 @@ BEGIN
 		(SELECT i.how, i.consumer, i.processed_at, CASE i.how WHEN 'merged' THEN (i.result ->> 'merged_into')::uuid END FROM (
 			SELECT i.*, coalesce(nullif(i.ended_as, 'declined'), CASE WHEN i.cancelled THEN 'cancelled' WHEN i.consumer = '$relay' THEN 'merged' ELSE 'done' END) AS how
 			FROM jetbox.inbox i WHERE i.message_id = k.id AND (consumers IS NULL OR i.consumer = ANY (consumers) OR i.consumer <> '$relay' AND jetbox.is_queue(i.subject))) i
-		ORDER BY i.how <> 'done', i.subject = '', i.processed_at DESC LIMIT 1) -- an empty subject means that another consumer processed it
+		ORDER BY i.subject = '', i.how <> 'done', i.processed_at DESC LIMIT 1) -- an empty subject means that another consumer processed it
 		UNION ALL
 		(SELECT 'cancelled', NULL, a.at, NULL FROM jetbox.operator_action a
 		WHERE a.message_id = k.id AND a.action IN ('cancel', 'discard') AND (consumers IS NULL OR a.consumer IS NULL OR a.consumer = ANY (consumers))

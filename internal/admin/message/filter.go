@@ -71,7 +71,7 @@ const (
 	OR EXISTS (SELECT FROM (SELECT ` + latestError + ` AS error OFFSET 0) f WHERE ` + holdups.HasError + `))`
 	// notDoneSQL quickly rules out most of the jobs that are done. It is only an optimization: jetbox.states determines the actual state.
 	notDoneSQL = `NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id)
-	AND i.ended_as IS NULL AND i.cancelled IS NOT TRUE AND i.consumer <> '$relay' OFFSET 0)`
+	AND i.ended_as IS NULL AND i.cancelled IS NOT TRUE AND i.consumer <> '$relay' AND i.subject <> '' OFFSET 0)`
 	consumerSQL = `EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = o.message_id AND f.consumer = @consumer
 	UNION ALL SELECT FROM jetbox.at_work r WHERE r.message_id = o.message_id AND r.consumer = @consumer
 	UNION ALL SELECT FROM jetbox.awaited a WHERE a.message_id = o.message_id AND a.consumer = @consumer AND a.attempt > 0
