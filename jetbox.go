@@ -34,7 +34,7 @@ type Message struct {
 	// most 200 bytes.
 	Subject string
 	// Key is the ordering key, such as an aggregate's ID. Messages with the same key are published in the order in
-	// which they were inserted. Messages without a key are unordered.
+	// which they were inserted, unless their transactions overlap. Messages without a key are unordered.
 	Key string
 	// Headers are delivered with the message. Names that start with Nats- or Jetbox- are rejected. If there is no
 	// traceparent header, it is taken from the context, provided that the program imports package outbox or inbox.
