@@ -24,6 +24,9 @@ import (
 // TEST_POSTGRES_SETTINGS adds settings, separated by spaces.
 var settings = strings.Fields("fsync=off max_connections=300 max_prepared_transactions=20 " + os.Getenv("TEST_POSTGRES_SETTINGS"))
 
+// localSettings configure a shared server that runs as a local process.
+var localSettings = append([]string{"full_page_writes=off"}, settings...)
+
 // Database returns a pool on a migrated database of the test's own.
 func Database(t testing.TB) *pgxpool.Pool {
 	t.Helper()
@@ -125,7 +128,12 @@ func OwnPostgres(t testing.TB, dir string) *localenv.Postgres {
 
 // startLocal starts the shared server as a local process.
 func startLocal(ctx context.Context, dir string) (*localenv.Postgres, error) {
-	p, err := localenv.StartPostgres(ctx, dir, append([]string{"full_page_writes=off"}, settings...)...)
+	if seed := os.Getenv("TEST_POSTGRES_SEED"); seed != "" {
+		if err := copySeed(ctx, seed, dir); err != nil {
+			return nil, err
+		}
+	}
+	p, err := localenv.StartPostgres(ctx, dir, localSettings...)
 	if err != nil {
 		return nil, err
 	}
@@ -175,16 +183,26 @@ func startPostgres(ctx context.Context) (*database, error) {
 }
 
 func (db *database) createTemplate(ctx context.Context) (string, error) {
+	var seeded bool
+	err := db.admin.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1)`, seededTemplate).Scan(&seeded)
+	if err != nil || seeded {
+		return seededTemplate, err
+	}
 	name := "jetbox_template_" + unique()
 	if err := db.make(ctx, name, blank); err != nil {
 		return "", err
 	}
 	atExit(func() error { return db.drop(name) })
-	if err := execute(ctx, db.config(name), neighboursSQL); err != nil {
-		return "", err
+	return name, fillTemplate(ctx, db.config(name))
+}
+
+// fillTemplate turns an empty database into the template of the test databases.
+func fillTemplate(ctx context.Context, cfg *pgx.ConnConfig) error {
+	if err := execute(ctx, cfg, neighboursSQL); err != nil {
+		return err
 	}
-	_, err := migrations.Up(ctx, db.config(name))
-	return name, err
+	_, err := migrations.Up(ctx, cfg)
+	return err
 }
 
 func (db *database) make(ctx context.Context, name, template string) error {

@@ -2,7 +2,8 @@
 //
 // A test binary starts its servers on first use. It uses TEST_DATABASE_URL and TEST_NATS_URL if they are set, then
 // tries containers unless TEST_CONTAINERS is false, and finally an installed Postgres and an embedded NATS server. fsync is
-// off. If no Postgres is available, tests fail with installation instructions.
+// off. If no Postgres is available, tests fail with installation instructions. TEST_POSTGRES_SEED names a directory, at
+// first empty, in which the test binaries of one run share the initial data of an installed Postgres.
 //
 // A package that uses it needs one line: func TestMain(m *testing.M) { testenv.Main(m) }.
 package testenv
@@ -68,13 +69,15 @@ func Backlog(n int) int {
 	return n
 }
 
-// Eventually fails the test unless cond becomes true within a minute.
+// Eventually fails the test unless cond becomes true within a minute. It polls less often during a long wait, because the
+// conditions are mostly queries, which take CPU time from the other tests.
 func Eventually(t testing.TB, what string, cond func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+	for start := time.Now(); time.Since(start) < time.Minute; {
 		if cond() {
 			return
 		}
+		time.Sleep(min(10*time.Millisecond+time.Since(start)/25, 50*time.Millisecond))
 	}
 	t.Fatalf("timed out waiting for %s", what)
 }
