@@ -15,8 +15,9 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// programs lists the executable names under which Chromium may be installed.
-var programs = []string{"chromium", "chromium-browser", "google-chrome", "google-chrome-stable", "chrome"}
+// programs lists the executable names under which Chromium may be installed. The headless shell comes first, because it
+// renders pages with the same engine, but spends no CPU time on the browser's own windows.
+var programs = []string{"chromium-headless-shell", "chromium", "chromium-browser", "google-chrome", "google-chrome-stable", "chrome"}
 
 // startChromium starts a browser in which a test can open tabs. If Chromium is not installed, the test is skipped, or
 // fails if CI=true.

@@ -294,6 +294,9 @@ func storedScripts(t *testing.T, i *installation, b *browser) {
 		"/dead-letters", "/dead-letters?reason=" + escaped(evil), "/dead-letters/redrive?reason=" + escaped(evil), "/workers", "/login?to=" + escaped(evil),
 	} {
 		b.visit(i.url + path)
+		testenv.Eventually(t, path+" to be fetched again", func() bool { // the login page is not live
+			return eval[bool](b, `!document.getElementById("live") || performance.getEntriesByType("resource").some((r) => r.initiatorType === "fetch")`)
+		})
 		if hit := eval[*int](b, `window.hit ?? null`); hit != nil {
 			t.Errorf("%s ran what a message carries (%d)", path, *hit)
 		}
@@ -301,5 +304,4 @@ func storedScripts(t *testing.T, i *installation, b *browser) {
 			t.Errorf("%s has %d elements that a message made", path, n)
 		}
 	}
-	testenv.Eventually(t, "the page to be fetched again", func() bool { return eval[bool](b, `performance.getEntriesByType("resource").length > 2`) })
 }
