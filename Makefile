@@ -24,12 +24,16 @@ RESULTS ?= bin/results
 gotest = GOGC=300 GORACE=atexit_sleep_ms=0 go tool gotestsum --format pkgname-and-test-fails --jsonfile $(RESULTS)/$(1).json
 # Test binaries link faster without debug information, which stack traces do not need. make lint runs go vet.
 TESTFLAGS := -count=1 -vet=off -ldflags='-s -w'
+# Linux can divide CPU time equally among sessions, and each Postgres backend is a session. Unless a test binary has a session of its
+# own, it splits one share with all the others, the linker and Chromium, and its tests can time out. With --pdeathsig, Ctrl-C still stops it.
+OWN_SESSION := setsid --fork --wait setpriv --pdeathsig TERM
+TESTFLAGS += $(shell $(OWN_SESSION) true 2>/dev/null && echo "-exec '$(OWN_SESSION)'")
 
 # The tests spend much of their time waiting, so several packages and tests run concurrently, starting with the slowest packages.
 # The tests of whole systems run one package at a time, because they would starve the others of CPU time.
-ENDINGS = $(shell go list ./internal/admin/endings)
 INTEGRATION = $(shell go list ./integration/...)
-ALL = $(filter-out $(ENDINGS) $(INTEGRATION),$(shell go list ./cmd/jetbox ./outbox ./inbox ./internal/admin/dashboard ./...))
+SLOWEST = ./cmd/jetbox ./outbox ./inbox ./embedded ./migrations ./admin $(addprefix ./internal/admin/,dashboard endings api holdups) ./cmd/internal/demo
+ALL = $(shell go list $(SLOWEST) ./... | grep -v -E '/integration(/|$$)')
 # Packages with long property tests are not run with the race detector, because it would slow them down tenfold.
 CORE = $(shell go list ./outbox ./inbox/... ./outbox/... ./internal/... | grep -v -E '/internal/(lab/|admin/|localenv|cron|streams|verdict|partitions)')
 # The quick tests leave out the internal packages that need servers, because the tests of the public packages cover their features.
@@ -45,14 +49,19 @@ skipped = $(shell grep -h '"Action":"skip".*"Test"' $(RESULTS)/*-short.json | se
 test: ## run the quick tests against real servers (about three minutes on two cores)
 	@$(call gotest,quick-short) --hide-summary=skipped --packages="$(filter-out $(SLOW),$(ALL))" -- $(TESTFLAGS) -short -timeout 15m -p 3 -parallel 4
 
-.PHONY: test-slow test-rest test-race test-race-short test-systems test-model test-postgres
+.PHONY: test-slow test-rest test-skipped test-internal test-race test-race-short test-systems test-model test-postgres
 test-slow: test-rest test-race test-systems test-model ## run all tests, with the race detector for the relay and the worker (35 to 50 minutes on two cores)
 
+# The two halves take about equally long. They run concurrently, because neither keeps two cores busy by itself.
 test-rest: test
+	@$(MAKE) --no-print-directory -j 2 test-skipped test-internal
+
+test-skipped:
 	@$(call gotest,rest) --packages="$(filter $(call skipped,Package),$(filter-out $(RACED),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 4 \
 		-run "^($$(echo $(call skipped,Test) | tr ' ' '|'))$$"
-	@$(call gotest,internal) --packages="$(filter $(SLOW),$(filter-out $(RACED) $(RACED_SHORT),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3
-	@$(call gotest,endings) --packages="$(ENDINGS)" -- $(TESTFLAGS) -timeout 35m -parallel 4
+
+test-internal:
+	@$(call gotest,internal) --packages="$(filter $(SLOW),$(filter-out $(RACED) $(RACED_SHORT),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 2 -parallel 3
 	@for module in $(MODULES); do \
 		$(call gotest,module-$$(echo $$module | tr / -)) --raw-command -- go -C $$module test -json $(TESTFLAGS) ./... || exit; \
 	done

@@ -59,7 +59,7 @@ func (v vars) environ() []string {
 func invoke(t *testing.T, v vars, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, errs output
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute) // a benchmark can take over a minute next to other tests
 	defer cancel()
 	code = run(ctx, args, console{environ: v.environ(), stdout: &out, stderr: &errs})
 	return code, out.String(), errs.String()
