@@ -148,10 +148,13 @@ func (e *env) startReady(db *pgxpool.Pool, cfg inbox.WorkerConfig, handlers ...i
 }
 
 // eventuallySettled waits until the work queue is empty: every message was
-// acknowledged or terminated.
+// acknowledged or terminated. The timeout restarts whenever the queue has halved, because a long one takes a while.
 func (e *env) eventuallySettled() {
 	e.t.Helper()
-	testenv.Eventually(e.t, "an empty stream", func() bool { return e.stored() == 0 })
+	for left := e.stored(); left > 0; {
+		before := left
+		testenv.Eventually(e.t, "an empty stream", func() bool { left = e.stored(); return left <= before/2 })
+	}
 }
 
 func (e *env) stored() uint64 {

@@ -297,6 +297,7 @@ func TestUp_TakesRolesThatAnAdministratorHasMade(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	change(t, admin, `SET idle_session_timeout = 0`) // the connection waits while the test migrates
 	owner := cfg.Database + "_owner"
 	for _, sql := range []string{"CREATE ROLE " + owner + " LOGIN PASSWORD 'x'", "ALTER DATABASE " + cfg.Database + " OWNER TO " + owner} {
 		if _, err := admin.Exec(t.Context(), sql); err != nil {

@@ -55,11 +55,15 @@ func (v vars) environ() []string {
 	return list
 }
 
+// commandTimeout is how long a command may run, and a daemon may take to start. On a busy machine, a benchmark or the first start of
+// a private Postgres takes over a minute.
+const commandTimeout = 5 * time.Minute
+
 // invoke runs a command to its end, which it must come to by itself.
 func invoke(t *testing.T, v vars, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, errs output
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute) // a benchmark can take over a minute next to other tests
+	ctx, cancel := context.WithTimeout(t.Context(), commandTimeout)
 	defer cancel()
 	code = run(ctx, args, console{environ: v.environ(), stdout: &out, stderr: &errs})
 	return code, out.String(), errs.String()
@@ -99,7 +103,7 @@ func launch(t *testing.T, v vars, args ...string) *process {
 func (p *process) address(t *testing.T) string {
 	t.Helper()
 	var addr string
-	testenv.Eventually(t, "the daemon to log its address", func() bool {
+	testenv.Within(t, commandTimeout, "the daemon to log its address", func() bool {
 		for line := range strings.Lines(p.stderr.String()) {
 			var record struct {
 				Addr string `json:"http_addr"`

@@ -90,7 +90,7 @@ func TestUp_EndsWellWhenItsStartIsStopped(t *testing.T) {
 	dir := t.TempDir()
 	for _, at := range []string{"starting a private Postgres", "the database is at schema version"} {
 		p := launch(t, vars{"JETBOX_DATA_DIR": dir}, "up")
-		testenv.Eventually(t, at, func() bool { return strings.Contains(p.stderr.String(), at) })
+		testenv.Within(t, commandTimeout, at, func() bool { return strings.Contains(p.stderr.String(), at) })
 		if code := p.stop(); code != exitOK || strings.Contains(p.stderr.String(), "jetbox:") {
 			t.Errorf("up stopped at %q = %d %q, want %d and no error", at, code, p.stderr.String(), exitOK)
 		}

@@ -203,12 +203,15 @@ const describeSQL = `
 SELECT concat((SELECT s FROM jetbox.states(ARRAY[$1::uuid]) s), ARRAY (
 	SELECT error FROM jetbox.failed_attempt WHERE message_id = $1 UNION ALL SELECT reason FROM jetbox.dead_letter WHERE message_id = $1))`
 
+// betweenRounds separates the rounds of drive and settle. A round queries hundreds of messages, and would otherwise keep a core busy.
+const betweenRounds = time.Second
+
 // drive applies step to the first message of each cell, until it has succeeded for all of them. It gives up after a minute
 // without progress; on a busy machine, a single pass over the cells can take longer than that.
 func (l *lab) drive(cells []*cell, step func(way) func(*lab, uuid.UUID) bool) {
 	l.t.Helper()
 	left := slices.Clone(cells)
-	for deadline := time.Now().Add(time.Minute); len(left) > 0; time.Sleep(50 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); len(left) > 0; time.Sleep(betweenRounds) {
 		before := len(left)
 		left = slices.DeleteFunc(left, func(c *cell) bool { do := step(ways[c.way]); return do == nil || do(l, c.first) })
 		l.answerOthers(cells)
@@ -239,7 +242,7 @@ func (l *lab) answerOthers(cells []*cell) {
 // The relay checks its batches for lost messages in order, so on a busy machine the last lost message may be found long after the others.
 func (l *lab) settle(cells []*cell) map[*cell]string {
 	wrong := l.wrong(cells)
-	for better := time.Now(); len(wrong) > 0 && time.Since(better) < time.Minute; time.Sleep(100 * time.Millisecond) {
+	for better := time.Now(); len(wrong) > 0 && time.Since(better) < time.Minute; time.Sleep(betweenRounds) {
 		before := len(wrong)
 		l.answerOthers(cells)
 		if wrong = l.wrong(slices.Collect(maps.Keys(wrong))); len(wrong) < before {

@@ -69,11 +69,17 @@ func Backlog(n int) int {
 	return n
 }
 
-// Eventually fails the test unless cond becomes true within a minute. It polls less often during a long wait, because the
-// conditions are mostly queries, which take CPU time from the other tests.
+// Eventually fails the test unless cond becomes true within a minute.
 func Eventually(t testing.TB, what string, cond func() bool) {
 	t.Helper()
-	for start := time.Now(); time.Since(start) < time.Minute; {
+	Within(t, time.Minute, what, cond)
+}
+
+// Within fails the test unless cond becomes true within the timeout. It polls less often during a long wait, because most
+// conditions are queries, which take CPU time from the other tests.
+func Within(t testing.TB, timeout time.Duration, what string, cond func() bool) {
+	t.Helper()
+	for start := time.Now(); time.Since(start) < timeout; {
 		if cond() {
 			return
 		}
