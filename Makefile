@@ -27,7 +27,7 @@ TESTFLAGS := -count=1 -vet=off -ldflags='-s -w'
 # Linux can divide CPU time equally among sessions, and each Postgres backend is a session. Unless a test binary has a session of its
 # own, it splits one share with all the others, the linker and Chromium, and its tests can time out. With --pdeathsig, Ctrl-C still stops it.
 # Root also gives up the right to raise priorities, with which Chromium would starve the server that it is testing.
-OWN_SESSION := setsid --fork --wait setpriv --pdeathsig TERM $(if $(filter 0,$(shell id -u)),--bounding-set -sys_nice)
+OWN_SESSION := setsid --fork --wait setpriv --pdeathsig KILL $(if $(filter 0,$(shell id -u)),--bounding-set -sys_nice)
 TESTFLAGS += $(shell $(OWN_SESSION) true 2>/dev/null && echo "-exec '$(OWN_SESSION)'")
 
 # The tests spend much of their time waiting, so several packages and tests run concurrently, starting with the slowest packages.
