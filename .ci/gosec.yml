@@ -14,3 +14,4 @@ linters:
     paths:
       - integration/
       - internal/lab/failover/
+      - internal/lab/testenv/
