@@ -7,7 +7,7 @@ import json
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from typing import Any
 
@@ -24,7 +24,11 @@ ErrorHook = Callable[[BaseException, Job], object]
 RunMiddleware = Callable[[Job, Any], Scope]
 Send = Callable[[str], None]
 
-_BEGIN = "SELECT pg_current_xact_id()::text || ' ' || current_setting('role')"
+STARTED = '{"type":"started",'  # how the line begins that reports the start of a job
+
+_BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
+_START = "SELECT pg_current_xact_id()::text || ' ' || current_setting('role')"
+# This is a statement of its own, because the handler's role may not be allowed to use the schema jetbox.
 _RESTORE = "SELECT set_config('role', %s::text, true)"
 _CHECK = "jetbox.check_transaction(%s::text::xid8)"
 _ANSWER = f"SELECT jetbox.finish_job(%s::text::uuid, %s::text, {{result}})::text WHERE {_CHECK}"
@@ -56,6 +60,7 @@ class Attempt:
         nested: Scope | None = None,
     ) -> None:
         self._handlers, self._loop, self._nested = handlers, loop, nested
+        self._send, self._call_number = send, line["call"]
         self._adapter = adapter(handlers.db)
         self._monitor = Monitor(handlers.db, loop) if loop and not nested else None
         self._payload: Any = base64.b64decode(line["payload_base64"]) if "payload_base64" in line else line["payload"]
@@ -101,7 +106,7 @@ class Attempt:
     def _start(self) -> None:
         if self.job.cancelled.is_set():
             raise Deferred("the job was stopped before it had started")
-        self.job._send({"type": "started", "xid": self._xid})  # the worker needs xid if a child process dies
+        self._send(f'{STARTED}"call":{self._call_number},"xid":"{self._xid}"}}')  # xid matters if a child process dies
 
     async def _call(self, tx: Any) -> None:
         async with AsyncExitStack() as stack:
@@ -163,16 +168,19 @@ class Attempt:
         db = self._handlers.db
         async with AsyncExitStack() as stack:
             try:
-                tx = await enter(stack, self._nested or transaction(db))
+                scripted = None if self.in_test else self._adapter._scripted_transaction()
+                tx = await enter(stack, self._nested or scripted or transaction(db))
                 sql = SQL(db, self._adapter._underlying(tx), self.definition.is_async)
-                self._xid, role = (await sql(_BEGIN))[0].split(" ", 1)
+                script = replace(sql, scripted=True) if scripted else None
+                [start] = await (script(f"{_BEGIN}; {_START}") if script else sql(_START))
+                self._xid, role = start.split(" ", 1)
             except Exception as error:
                 if self.in_test:
                     raise
                 raise Deferred("the job got no connection") from error
             try:
                 await self._call_in(tx, sql, role)
-                await (self._check(sql) if self.in_test else self._answer(sql))
+                await (self._resume(sql, role) if self.in_test else self._answer(sql, script, role))
                 return
             except BaseException as error:
                 if sqlstate(error) == "JB006" and not isinstance(error, Permanent):
@@ -184,7 +192,7 @@ class Attempt:
         raise suppressed  # the adapter has rolled back without an exception, as it does for psycopg.Rollback
 
     async def _call_in(self, tx: Any, sql: SQL, role: str) -> None:
-        """Call the handler and restore the role. After a failure, find out whether the transaction is intact."""
+        """Call the handler. After a failure, find out whether the transaction is intact."""
         self._discard = self._adapter._discarder(tx)
         try:
             try:
@@ -196,23 +204,30 @@ class Attempt:
                     self._discard = None
         except BaseException as error:
             try:
-                await sql(_RESTORE, role)
-                await self._check(sql)
+                await self._resume(sql, role)
                 self._intact = True
             except Exception as unusable:  # _transact asks another connection
                 if sqlstate(unusable) == "JB006":
                     raise Permanent(TAKEN_OVER) from error
                 logger.debug("the transaction of the job %s is aborted or lost: %r", self.job.id, unusable)
             raise
-        await sql(_RESTORE, role, role=None)
 
-    async def _check(self, sql: SQL) -> None:
+    async def _resume(self, sql: SQL, role: str) -> None:
+        """Restore the role, and check that the transaction is intact."""
+        await sql(_RESTORE, role, role=None)
         await sql(f"SELECT {_CHECK}::text", self._xid)
 
-    async def _answer(self, sql: SQL) -> None:
+    async def _answer(self, sql: SQL, script: SQL | None, role: str) -> None:
+        """Restore the role, and store the result."""
         result = "jetbox.declined(%s::text::json)" if isinstance(self.result, Declined) else "%s::text::json"
+        answer, params = _ANSWER.format(result=result), (self.job.id, self.definition.subject, self.encoded, self._xid)
         try:
-            await sql(_ANSWER.format(result=result), self.job.id, self.definition.subject, self.encoded, self._xid)
+            # A result may contain sensitive data, so it stays out of the SQL text if the driver would keep it out.
+            if script and (self.encoded == "null" or self._adapter._inlines_parameters()):
+                await script(f"{_RESTORE}; {answer}", role, *params)
+            else:
+                await sql(_RESTORE, role, role=None)
+                await sql(answer, *params)
         except Exception as error:
             if sqlstate(error) == "JB002":
                 self._intact = True

@@ -81,6 +81,18 @@ class Adapter:
     def _label_sessions(self, label: str) -> None:
         """In a child process: call label_session for each connection before a job uses it."""
 
+    def _scripted_transaction(self) -> Scope | None:
+        """Like transaction, but the caller must send BEGIN with _script. Returns None if _script is unavailable."""
+        return None
+
+    async def _script(self, tx: Any, sql: str, params: Params) -> list[str]:
+        """Like query, but sql may have several statements, and params become part of its text."""
+        raise NotImplementedError
+
+    def _inlines_parameters(self) -> bool:
+        """Report whether the driver makes the parameters of every statement part of its text."""
+        return False
+
     def _underlying(self, tx: Any) -> Any:
         """Return the handle for jetbox's own statements in a job's transaction."""
         return tx
@@ -158,6 +170,7 @@ class SQL:
     db: Any
     tx: Any
     asynchronous: bool
+    scripted: bool = False  # whether to use Adapter._script
 
     async def __call__(self, sql: str, *params: str | None, role: str | None = "jetbox_producer") -> list[str]:
         """Run a statement that needs the privileges of role."""
@@ -166,6 +179,8 @@ class SQL:
         if not self.asynchronous and not hasattr(self.db, "query"):
             raise JetboxError("the database adapter is asynchronous: await methods such as aenqueue, not enqueue")
         try:
+            if self.scripted:
+                return await adapter(self.db)._script(self.tx, sql, params)
             if self.asynchronous:
                 return list(await self.db.aquery(self.tx, sql, list(params)))
             return list(self.db.query(self.tx, sql, list(params)))

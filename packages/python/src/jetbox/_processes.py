@@ -122,32 +122,30 @@ class Processes:
     def _run(self, child: Child, line: Mapping[str, Any]) -> str:
         """Run a job, and return the reply that ends its call."""
         call, started, deadline = line["call"], None, None
-        child.jobs += 1
-        child.send(line)
+        child.start(line)
         try:
             while True:
                 if not deadline and self._cancelled[call].is_set():
                     deadline = time.monotonic() + _KILL_AFTER
-                    child.send({"type": "cancel", "call": call})
+                    child.cancel(call)
                 if self._closed or (deadline and time.monotonic() > deadline):
                     child.end(0)
                     raise ProcessDied("the job has timed out or was stopped, so its process was killed")
-                if not (raw := child.receive()):
-                    continue
-                reply = json.loads(raw)
-                if reply["type"] == "started":
-                    started = reply
-                elif reply["type"] not in ("progress", "cursor"):
+                raw = child.receive()
+                if raw and json.loads(raw)["type"] not in ("progress", "cursor"):
                     if deadline:  # the job may have left a thread, a command or a statement running
                         child.end(1)
                         self._monitor.terminate_sessions(child.label)
                     return raw
-                self._send(raw)
+                if not started and (started := child.started()):  # the daemon needs it only for the timeout
+                    self._send(started)
+                if raw:
+                    self._send(raw)
         except ProcessDied as error:
-            if not started:
+            if not (started := child.started()):
                 return _failure(line, Deferred(str(error)))
             self._monitor.terminate_sessions(child.label)  # Postgres finishes a statement even without its client
-            return _failure(line, Context().run(self._report_death, line, started["xid"], error))
+            return _failure(line, Context().run(self._report_death, line, json.loads(started)["xid"], error))
 
     def _report_death(self, line: Mapping[str, Any], xid: str, error: Exception) -> Exception:
         """Return the error with which the attempt fails."""

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +25,7 @@ from ._attempt import Handlers
 from ._outcomes import ProcessDied
 
 _POLL = 0.1
+_QUICK = 0.01  # seconds after which the worker checks whether a job has started
 _reaping = threading.Lock()  # starting a process also collects the exit codes of the others
 
 
@@ -53,10 +54,10 @@ Origin = EntryPoint | _child.Loader
 class _Command:
     """Runs an entry point, with the part of the interface of multiprocessing.Process that Child uses."""
 
-    def __init__(self, entry: EntryPoint, pipe: int) -> None:
-        env = os.environ | {_child.PIPE_VARIABLE: str(pipe)}
+    def __init__(self, entry: EntryPoint, pipes: list[int]) -> None:
+        env = os.environ | {_child.PIPES_VARIABLE: " ".join(map(str, pipes))}
         self._popen = subprocess.Popen(
-            entry.command, env=env, stdin=subprocess.DEVNULL, pass_fds=[pipe], start_new_session=True
+            entry.command, env=env, stdin=subprocess.DEVNULL, pass_fds=pipes, start_new_session=True
         )
         self.pid, self.kill, self.join = self._popen.pid, self._popen.kill, self._popen.wait
 
@@ -84,43 +85,62 @@ class Guard:
             self._process.communicate()
 
 
+def _poller(pipe: Connection) -> Callable[[float], object]:
+    """Return pipe.poll, or an equivalent that does not build a selector for each call, which slows short jobs down."""
+    if sys.platform != "linux":
+        return pipe.poll
+    poller = select.poll()
+    poller.register(pipe, select.POLLIN)
+    return lambda seconds: poller.poll(seconds * 1000)
+
+
 class Child:
+    """The worker's handle for a child process. _child.py describes the two pipes."""
+
     def __init__(self, handlers: Handlers, origin: Origin, guard: Guard) -> None:
         context = multiprocessing.get_context("spawn")
-        self._pipe, theirs = context.Pipe()
+        (self._pipe, pipe), (self._control, control) = context.Pipe(), context.Pipe()
         self._process: Any
-        with theirs, _reaping:
+        with pipe, control, _reaping:
             if isinstance(origin, EntryPoint):
-                self._process = _Command(origin, theirs.fileno())
+                self._process = _Command(origin, [pipe.fileno(), control.fileno()])
             else:
-                self._process = context.Process(target=_child.main, args=(theirs, origin), name=_child.NAME)
+                self._process = context.Process(target=_child.main, args=(pipe, control, origin), name=_child.NAME)
                 self._process.start()
         self._guard = guard
         guard.toggle(self._process.pid)
         self.jobs = 0
         self.label = f"jetbox:{secrets.token_hex(6)}"  # identifies its sessions in Postgres
-        self._has_input: Callable[[], object] = partial(self._pipe.poll, _POLL)
-        if sys.platform == "linux":  # Connection.poll builds a selector for each call, which slows short jobs down
-            poller = select.poll()
-            poller.register(self._pipe, select.POLLIN)
-            self._has_input = partial(poller.poll, _POLL * 1000)
+        self._started: str | None = None
+        self._has_input, self._has_started = _poller(self._pipe), _poller(self._control)
         modules = list(dict.fromkeys(job.parameters.handler.__module__ for job in handlers.jobs.values()))
-        self.send({"modules": modules, "subjects": list(handlers.jobs), "label": self.label})
+        _send(self._pipe, {"modules": modules, "subjects": list(handlers.jobs), "label": self.label})
 
     def is_alive(self) -> bool:
         with _reaping:
             return self._process.exitcode is None
 
-    def send(self, line: Mapping[str, Any]) -> None:
-        with suppress(OSError):  # receive reports that the child has died
-            self._pipe.send_bytes(json.dumps(line).encode())
+    def start(self, job: Mapping[str, Any]) -> None:
+        self.started()  # the line of the previous job may still be in the pipe
+        self.jobs, self._started = self.jobs + 1, None
+        _send(self._pipe, job)
+
+    def cancel(self, call: int) -> None:
+        _send(self._control, {"type": "cancel", "call": call})
+
+    def started(self) -> str | None:
+        """Return the line "started" of the latest job, if the child has sent it. This also works after end."""
+        with suppress(EOFError, OSError):  # receive reports that the child has died
+            if not self._started and not self._control.closed and self._has_started(0):
+                self._started = self._control.recv_bytes().decode()
+        return self._started
 
     def receive(self) -> str | None:
         """Return the next line, or None after a short time. Raises ProcessDied."""
         with suppress(EOFError, OSError):
-            if self._has_input():
+            if self._has_input(_QUICK if self.jobs and not self._started else _POLL):
                 return self._pipe.recv_bytes().decode()
-            if self.is_alive() or self._has_input():  # the pipe outlives the child if a job has forked
+            if self.is_alive() or self._has_input(0):  # the pipe outlives the child if a job has forked
                 return None
         code = self.end(1)
         if code >= 0:
@@ -132,7 +152,7 @@ class Child:
         """Ask the child to exit, kill it if it is still running after timeout, and return its exit code."""
         if not self._pipe.closed:
             if timeout:
-                self.send({"type": "stop"})
+                _send(self._pipe, {"type": "stop"})
             deadline = time.monotonic() + timeout
             while self.is_alive() and time.monotonic() < deadline:
                 time.sleep(0.01)
@@ -141,5 +161,12 @@ class Child:
                 self._process.kill()
                 self._process.join()
             self._guard.toggle(self._process.pid)
+            self.started()
             self._pipe.close()
+            self._control.close()
         return self._process.exitcode or 0
+
+
+def _send(pipe: Connection, line: Mapping[str, Any]) -> None:
+    with suppress(OSError):  # Child.receive reports that the child has died
+        pipe.send_bytes(json.dumps(line).encode())

@@ -17,26 +17,34 @@ _PAUSE = 0.5  # seconds for which a job without a connection keeps its slot, so 
 
 
 class Threads:
-    """An unbounded thread pool; the daemon limits concurrency. If grow is False, the caller must run serve()."""
+    """An unbounded thread pool; the daemon limits concurrency. If inline is True, start runs a synchronous job."""
 
-    def __init__(self, handlers: Handlers, send: Send, loop: asyncio.AbstractEventLoop, *, grow: bool = True) -> None:
-        self._handlers, self._send, self._loop, self._grow = handlers, send, loop, grow
+    def __init__(
+        self, handlers: Handlers, send: Send, loop: asyncio.AbstractEventLoop, *, inline: bool = False
+    ) -> None:
+        self._handlers, self._send, self._loop, self._inline = handlers, send, loop, inline
         self._work: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._idle = threading.Semaphore(0)
         self._running: dict[int, Attempt] = {}
+        self._last_cancelled: int | None = None  # in a child process, a cancellation can overtake its job
         self._tasks: set[asyncio.Task[None]] = set()  # the loop has only weak references
 
     def start(self, line: Mapping[str, Any]) -> None:
         call = line["call"]
         attempt = self._running[call] = Attempt(self._handlers, line, self._send, self._loop)
+        if call == self._last_cancelled:
+            attempt.cancel()
         if attempt.definition.is_async:
             self._loop.call_soon_threadsafe(self._create_task, call, attempt)
-            return
-        self._work.put(lambda: Context().run(complete, self._run(call, attempt)))
-        if self._grow and not self._idle.acquire(blocking=False):
-            threading.Thread(target=self.serve, name="jetbox-job", daemon=True).start()
+        elif self._inline:
+            Context().run(complete, self._run(call, attempt))
+        else:
+            self._work.put(lambda: Context().run(complete, self._run(call, attempt)))
+            if not self._idle.acquire(blocking=False):
+                threading.Thread(target=self._serve, name="jetbox-job", daemon=True).start()
 
     def cancel(self, call: int) -> None:
+        self._last_cancelled = call
         if attempt := self._running.get(call):
             attempt.cancel()
 
@@ -45,7 +53,7 @@ class Threads:
         for call in list(self._running):
             self.cancel(call)
 
-    def serve(self) -> None:
+    def _serve(self) -> None:
         while work := self._work.get():
             work()
         self._work.put(None)  # for the next thread

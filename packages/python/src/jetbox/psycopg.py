@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
-from psycopg import AsyncConnection, Connection
+from psycopg import AsyncConnection, AsyncTransaction, Connection, Transaction
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
@@ -16,6 +16,7 @@ from ._connection import connection_string, resolved
 from ._coroutines import Scope
 from ._database import ABORTED, ENDED, TAKEN_OVER, Adapter, Params, has_label, label_session
 from ._outcomes import JetboxError
+from ._scripts import script
 
 if TYPE_CHECKING:
     from psycopg_pool import AsyncConnectionPool, ConnectionPool
@@ -73,6 +74,19 @@ def _check_can_commit(connection: Any) -> None:
         raise JetboxError(reasons.get(status, "the connection was lost, so the transaction was rolled back: retry it"))
 
 
+class _WithoutBegin:
+    """Makes a transaction block of psycopg leave BEGIN to its first statement."""
+
+    def _get_enter_commands(self) -> Iterator[bytes]:
+        return iter(())
+
+
+class _Unbegun(_WithoutBegin, Transaction): ...
+
+
+class _AsyncUnbegun(_WithoutBegin, AsyncTransaction): ...
+
+
 class _Pooled(Adapter):
     pool: Any
 
@@ -125,6 +139,19 @@ class Psycopg(_Pooled):
 
     @contextmanager
     def transaction(self) -> Iterator[Connection[Any]]:
+        with self._transaction(lambda connection: connection.transaction()) as tx:
+            self._underlying(tx).execute(_READ_COMMITTED)
+            yield tx
+
+    def _scripted_transaction(self) -> Scope | None:
+        return self._transaction(_Unbegun) if type(self) is Psycopg else None  # a subclass may override transaction
+
+    async def _script(self, tx: Any, sql: str, params: Params) -> list[str]:
+        with tx.lock:
+            return list(tx.wait(script(tx, sql, params)))
+
+    @contextmanager
+    def _transaction(self, block: Callable[[Any], Any]) -> Iterator[Any]:
         with ExitStack() as checkout:
             connection = checkout.enter_context(self.pool.connection())
 
@@ -133,13 +160,15 @@ class Psycopg(_Pooled):
                     connection.pgconn.finish()
                 checkout.close()
 
-            with self._nested(connection, discard) as tx:
-                connection.execute(_READ_COMMITTED)
+            with self._guarded(connection, block(connection), discard) as tx:
                 yield tx
 
+    def _nested(self, tx: Any) -> Scope:
+        return self._guarded(tx, tx.transaction(), None)
+
     @contextmanager
-    def _nested(self, tx: Any, discard: Callable[[], Awaitable[None]] | None = None) -> Iterator[Any]:
-        with tx.transaction():
+    def _guarded(self, tx: Any, block: Any, discard: Callable[[], Awaitable[None]] | None) -> Iterator[Any]:
+        with block:
             with _lease(tx, discard) as handle:
                 yield handle
             with tx.lock:  # waits for a statement that is still running
@@ -175,6 +204,19 @@ class AsyncPsycopg(_Pooled):
 
     @asynccontextmanager
     async def atransaction(self) -> AsyncIterator[AsyncConnection[Any]]:
+        async with self._transaction(lambda connection: connection.transaction()) as tx:
+            await self._underlying(tx).execute(_READ_COMMITTED)
+            yield tx
+
+    def _scripted_transaction(self) -> Scope | None:
+        return self._transaction(_AsyncUnbegun) if type(self) is AsyncPsycopg else None
+
+    async def _script(self, tx: Any, sql: str, params: Params) -> list[str]:
+        async with tx.lock:
+            return list(await tx.wait(script(tx, sql, params)))
+
+    @asynccontextmanager
+    async def _transaction(self, block: Callable[[Any], Any]) -> AsyncIterator[Any]:
         async with AsyncExitStack() as checkout:
             connection = await checkout.enter_async_context(self.pool.connection())
 
@@ -183,13 +225,15 @@ class AsyncPsycopg(_Pooled):
                     connection.pgconn.finish()
                 await checkout.aclose()
 
-            async with self._nested(connection, discard) as tx:
-                await connection.execute(_READ_COMMITTED)
+            async with self._guarded(connection, block(connection), discard) as tx:
                 yield tx
 
+    def _nested(self, tx: Any) -> Scope:
+        return self._guarded(tx, tx.transaction(), None)
+
     @asynccontextmanager
-    async def _nested(self, tx: Any, discard: Callable[[], Awaitable[None]] | None = None) -> AsyncIterator[Any]:
-        async with tx.transaction():
+    async def _guarded(self, tx: Any, block: Any, discard: Callable[[], Awaitable[None]] | None) -> AsyncIterator[Any]:
+        async with block:
             with _lease(tx, discard) as handle:
                 yield handle
             async with tx.lock:

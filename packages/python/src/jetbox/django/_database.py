@@ -8,6 +8,7 @@ from django.db import close_old_connections, connections, transaction
 from django.db.backends.signals import connection_created
 
 from .._connection import connection_string
+from .._coroutines import Scope
 from .._database import Adapter, Params, has_label, label_session, warning_about_long_wait
 from .._outcomes import JetboxError
 
@@ -46,10 +47,30 @@ class DjangoDatabase(Adapter):
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
-        with fresh_connections(), transaction.atomic(self.alias):
+        with self._atomic():
             with connections[self.alias].cursor() as cursor:
                 cursor.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
             yield
+
+    @contextmanager
+    def _atomic(self) -> Iterator[None]:
+        with fresh_connections(), transaction.atomic(self.alias):  # Django leaves BEGIN to the first statement
+            yield
+
+    def _scripted_transaction(self) -> Scope | None:
+        return self._atomic() if connections[self.alias].Database.__name__ == "psycopg" else None
+
+    async def _script(self, tx: None, sql: str, params: Params) -> list[str]:
+        from .._scripts import script  # needs psycopg 3, but the application may use psycopg2
+
+        wrapper = connections[self.alias]
+        wrapper.validate_no_broken_transaction()
+        with wrapper.wrap_database_errors, wrapper.connection.lock:
+            return list(wrapper.connection.wait(script(wrapper.connection, sql, params)))
+
+    def _inlines_parameters(self) -> bool:
+        options = connections[self.alias].settings_dict["OPTIONS"]
+        return not (options.get("server_side_binding") or options.get("cursor_factory"))
 
     @contextmanager
     def _nested(self, tx: None) -> Iterator[None]:
