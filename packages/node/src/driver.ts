@@ -16,6 +16,8 @@ export interface Driver<Tx extends Db, Db = Tx> extends Database<Tx, Db> {
   confirmsCommit?: boolean
   /** Like `transaction`, but sends `first` together with BEGIN, and lets work send statements together with COMMIT. */
   pipelined?<Result>(first: string, work: Work<Tx, Result>): Promise<Result>
+  /** Like `transaction`, but also passes on the guard of its client, which may have sent `first` together with BEGIN. */
+  guarded?<Result>(first: string, work: (tx: Tx, guard: Shortcut) => Promise<Result>): Promise<Result>
   /** Like `transaction`, with the same guarantees, for a transaction that another library opens. See `openedBy`. */
   adopt?<Result>(open: Open<Tx>, work: (tx: Tx) => Promise<Result>): Promise<Result>
   /** Names an implicit-transaction library that the application uses but that cannot see this driver's transactions. */
@@ -25,7 +27,16 @@ export interface Driver<Tx extends Db, Db = Tx> extends Database<Tx, Db> {
 /** Runs work in a new transaction, and commits it unless work throws. */
 export type Open<Tx> = <Result>(work: (tx: Tx) => Promise<Result>) => Promise<Result>
 
-export type Work<Tx, Result> = (tx: Tx, first: Row[], commitWith?: (sql: string) => Promise<void>) => Promise<Result>
+/** The parts of a guard (see guard.ts) that save round trips. */
+export interface Shortcut {
+  firstRows: Row[] | undefined
+  client: { query(sql: string): Promise<unknown> }
+}
+
+/** Sends a transaction's last statements in one round trip. They cannot have parameters. */
+export type Finish = (sql: string) => Promise<unknown>
+
+export type Work<Tx, Result> = (tx: Tx, first: Row[], finish?: Finish) => Promise<Result>
 
 /** The SQLSTATEs for a statement outside of a transaction, and in a transaction that has failed. */
 export const [noTransaction, failedTransaction] = ['25P01', '25P02']
@@ -50,15 +61,17 @@ export async function transact<Tx, Result>(
 ): Promise<Result> {
   if (driver.pipelined) return driver.pipelined(first, work)
   let outcome: { result: Result } | { error: unknown } | undefined
+  async function run(tx: Tx, guard?: Shortcut): Promise<void> {
+    try {
+      const rows = guard?.firstRows ?? (await driver.query(tx, first, []))
+      outcome = { result: await work(tx, rows, guard && (sql => guard.client.query(sql))) }
+    } catch (error) {
+      outcome = { error }
+      throw error
+    }
+  }
   try {
-    await driver.transaction(async tx => {
-      try {
-        outcome = { result: await work(tx, await driver.query(tx, first, [])) }
-      } catch (error) {
-        outcome = { error }
-        throw error
-      }
-    })
+    await (driver.guarded?.(first, run) ?? driver.transaction(tx => run(tx)))
   } catch (error) {
     if (!outcome || 'result' in outcome) throw error
   }

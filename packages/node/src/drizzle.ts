@@ -44,11 +44,17 @@ export function drizzle<Tx extends Executor>(db: Drizzle<Tx>): Database<Tx, Exec
   }
   if (!('idleCount' in source || isClient(source))) return adapter(driver)
   const pool = source as object as Pool & ClientOrPool
+  const guarded: Driver<Tx, Executor>['guarded'] = (first, work) =>
+    borrowed(pool, (client, guard) => {
+      guard.first = first
+      return on(client).transaction(tx => work(tx, guard), config)
+    })
   return adapter({
     ...driver,
     pool,
     revokesTx: true,
     confirmsCommit: true,
-    transaction: work => borrowed(pool, client => on(client).transaction(work, config)),
+    transaction: work => guarded('', work),
+    guarded,
   })
 }

@@ -1,11 +1,12 @@
 // Most libraries send their statements to a node-postgres client, which runs them even after the transaction has ended
 // and the pool has given the client to another caller. The adapters therefore give the library a guarded client.
+import type { Row } from './database.js'
 import { abortedError, endedError, sharedClient } from './driver.js'
 import { JetboxError } from './outcomes.js'
 
 /** The parts of a node-postgres client that the guard uses. */
 export interface Client {
-  query(...args: unknown[]): Promise<{ command?: string }>
+  query(...args: unknown[]): Promise<{ command?: string; rows?: Row[] }>
   on(event: 'error', listener: () => void): unknown
   off(event: 'error', listener: () => void): unknown
   end(): Promise<void>
@@ -23,6 +24,10 @@ export class Guard {
   /** How the transaction has ended, once Postgres has confirmed it. */
   outcome: string | undefined
   state: 'new' | 'open' | 'ended' = 'new'
+  /** A statement to send together with the library's next one, if that is BEGIN. */
+  first = ''
+  /** The result of `first`, if it has been sent. */
+  firstRows: Row[] | undefined
 
   constructor(
     readonly real: Client,
@@ -44,12 +49,20 @@ export class Guard {
     const idle = this.real.getTransactionStatus?.() === 'I'
     if (this.state === 'new' && !idle) this.state = 'open'
     const refused = this.state === 'ended' || (this.state === 'open' && idle && command !== 'ROLLBACK')
-    if (!refused && !command) return this.real.query(...args)
+    const first = /^BEGIN /i.test(text) && this.first
+    this.first = ''
+    if (!refused && !command && !first) return this.real.query(...args)
     if (submit) throw endedError() // a cursor or a stream has no promise to reject
     if (command) this.onEnd?.()
     const callback = typeof args.at(-1) === 'function' && (args.pop() as (error: unknown, result?: unknown) => void)
-    const result = refused ? Promise.reject(endedError()) : this.end(command, args)
+    const result = refused ? Promise.reject(endedError()) : first ? this.begin(text, first) : this.end(command, args)
     return callback ? void result.then(value => callback(null, value), callback) : result
+  }
+
+  private async begin(text: string, first: string): Promise<unknown> {
+    const [begun, result] = [await this.real.query(`${text}; ${first}`)].flat()
+    this.firstRows = result?.rows
+    return begun
   }
 
   private async end(command: string | undefined, args: unknown[]): Promise<unknown> {
@@ -94,7 +107,7 @@ export const isClient = (source: object): source is Client => 'connectionParamet
 /** Like `guarded`, with a client that is borrowed from a pool. */
 export async function borrowed<Result>(
   source: ClientOrPool,
-  transaction: (client: Client) => Promise<Result>,
+  transaction: (client: Client, guard: Guard) => Promise<Result>,
 ): Promise<Result> {
   if (isClient(source)) return guarded(source, transaction)
   const client = (await source.connect()) as Client & { release(): void }

@@ -28,13 +28,13 @@ function keepImplicit<Result>(
   namespace: Namespace,
   tx: Transaction,
   guard: Guard,
-  work: (tx: Transaction) => Promise<Result>,
+  work: (tx: Transaction, guard: Guard) => Promise<Result>,
 ): Promise<Result> {
   return new Promise((resolve, reject) => {
     namespace.run(() => {
       namespace.set('transaction', tx)
       tx.afterCommit(AsyncResource.bind(() => void (guard.outcome === 'COMMIT' && namespace.set('transaction', null))))
-      work(tx).then(resolve, reject)
+      work(tx, guard).then(resolve, reject)
     })
   })
 }
@@ -46,6 +46,16 @@ function clientOptions({ host, port, username, password, database, dialectOption
 
 /** The adapter for Sequelize 6. Handlers receive a transaction, which they pass to each query as `{ transaction: tx }`. */
 export function sequelize(db: Sequelize): Database<Transaction, Transaction | Sequelize> {
+  const transaction = <Result>(work: (tx: Transaction, guard: Guard) => Promise<Result>): Promise<Result> =>
+    db.transaction({ isolationLevel }, tx => {
+      const holder = tx as Transaction & { connection: Client }
+      const real = holder.connection
+      // The pool must get the real client back. Savepoints keep the guarded one.
+      const guard = new Guard(real, () => Object.assign(holder, { connection: real }))
+      holder.connection = guard.client
+      const namespace = (db.constructor as { _cls?: Namespace })._cls
+      return namespace ? keepImplicit(namespace, tx, guard, work) : work(tx, guard)
+    })
   return adapter<Transaction, Transaction | Sequelize>({
     root: db,
     methods: ['afterCommit', 'authenticate'],
@@ -56,16 +66,8 @@ export function sequelize(db: Sequelize): Database<Transaction, Transaction | Se
       const [rows] = await db.query(sql, { bind, transaction, useMaster: true, nest: false, plain: false })
       return rows as Row[]
     },
-    transaction: work =>
-      db.transaction({ isolationLevel }, tx => {
-        const holder = tx as Transaction & { connection: Client }
-        const real = holder.connection
-        // The pool must get the real client back. Savepoints keep the guarded one.
-        const guard = new Guard(real, () => Object.assign(holder, { connection: real }))
-        holder.connection = guard.client
-        const namespace = (db.constructor as { _cls?: Namespace })._cls
-        return namespace ? keepImplicit(namespace, tx, guard, work) : work(tx)
-      }),
+    transaction,
+    guarded: (_, work) => transaction(work), // the guard is installed only after BEGIN
     async describeSource() {
       const { lib, config } = db.connectionManager as unknown as ConnectionManager
       const settings = (): Settings => ({

@@ -7,6 +7,7 @@ import {
   ask,
   confirmCommit,
   type Driver,
+  type Finish,
   failedTransaction,
   hasCommitted,
   noTransaction,
@@ -89,10 +90,7 @@ export class JobTransaction<Tx> {
     try {
       const outcome = await new Promise<Outcome>((resolve, reject) => {
         signal.addEventListener('abort', () => (this.start ? void this.interrupt(this.start) : reject(signal.reason)))
-        transact(driver, startSQL, (tx, [row], commitWith) => this.work(tx, row as Start, commitWith)).then(
-          resolve,
-          reject,
-        )
+        transact(driver, startSQL, (tx, [row], finish) => this.work(tx, row as Start, finish)).then(resolve, reject)
       }).finally(() => {
         this.ended = true
       })
@@ -110,16 +108,17 @@ export class JobTransaction<Tx> {
     }
   }
 
-  private async work(tx: Tx, start: Start, commitWith?: (sql: string) => Promise<void>): Promise<Outcome> {
+  private async work(tx: Tx, start: Start, finish?: Finish): Promise<Outcome> {
     const { driver, signal, id, subject } = this.setup
     signal.throwIfAborted()
     this.start = start
     const outcome = await this.handle(tx, start)
     const [sql, params] = [answerSQL(outcome.declined), [id, subject, outcome.json, start.xid]]
     // A result may contain sensitive data, so it must not be inlined in the SQL text.
-    if (commitWith && outcome.json === 'null') {
-      await commitWith(`${inline(roleSQL, [start.role])}; ${inline(sql, params)}`).catch(error => {
-        this.intact = sqlState(error) !== failedTransaction
+    if (finish && outcome.json === 'null') {
+      const script = `${inline(roleSQL, [start.role])}; ${inline(sql, params)}`
+      await query({ query: () => finish(script).then(() => []) }, tx, script).catch(error => {
+        if (driver.pipelined) this.intact = sqlState(error) !== failedTransaction // the COMMIT may have been jetbox's own
         explain(error)
       })
     } else {

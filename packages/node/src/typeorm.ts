@@ -40,13 +40,13 @@ function protect(runner: QueryRunner, guard: Guard): void {
 
 async function transaction<Result>(
   dataSource: DataSource,
-  work: (tx: EntityManager) => Promise<Result>,
+  work: (tx: EntityManager, guard: Guard) => Promise<Result>,
 ): Promise<Result> {
   const runner = dataSource.createQueryRunner('master')
   try {
     return await guarded(await runner.connect(), (_, guard) => {
       protect(runner, guard)
-      return runner.manager.transaction('READ COMMITTED', tx => working.run(runner, work, tx))
+      return runner.manager.transaction('READ COMMITTED', tx => working.run(runner, work, tx, guard))
     })
   } finally {
     await runner.release()
@@ -86,6 +86,7 @@ export function typeorm(dataSource: DataSource): Database<EntityManager, Executo
     confirmsCommit: true,
     query: (executor, sql, params) => (executor as EntityManager).query(sql, params),
     transaction: work => transaction(dataSource, work),
+    guarded: (_, work) => transaction(dataSource, work), // a subscriber may set a role after BEGIN, which `first` must see
     adopt: (open, work) => adopt(scopeOf(dataSource), open, work),
     bypassed: () => ('@transactional/data-source' in dataSource ? 'typeorm-transactional' : loadedImplicitLibrary()),
     async describeSource() {
