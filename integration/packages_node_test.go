@@ -45,6 +45,13 @@ func TestNodePackage(t *testing.T) {
 			"FollowsTheRulesAboutTransactions": func(d *deployment) { d.followsTheRulesAboutTransactions() },
 		})
 	}
+	for adapter, trips := range map[string]roundTrips{
+		"pg":      {withoutResult: 3, withResult: 5},
+		"drizzle": {withoutResult: 4, withResult: 5}, "knex": {withoutResult: 4, withResult: 5},
+		"typeorm": {withoutResult: 6, withResult: 7}, "sequelize": {withoutResult: 6, withResult: 7},
+	} {
+		check(t, adapter, nodeApplication(dir, "transactions", adapter), trips.claims())
+	}
 	check(t, "drizzle", nodeApplication(dir, "shop", "drizzle"), adapterClaims, packageClaims)
 	check(t, "kysely", nodeApplication(dir, "shop", "kysely"), adapterClaims)
 	check(t, "own", nodeApplication(dir, "shop", "own"), adapterClaims)

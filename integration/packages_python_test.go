@@ -83,6 +83,9 @@ func TestPythonPackage(t *testing.T) {
 	} {
 		check(t, adapter, p.application("transactions.py", adapter), pythonTransactionClaims(lacks...))
 	}
+	for _, adapter := range []string{"psycopg", "async-psycopg"} {
+		check(t, adapter, p.application("transactions.py", adapter), roundTrips{withoutResult: 4, withResult: 5}.claims())
+	}
 	check(t, "psycopg", p.application("shop.py", "psycopg"), adapterClaims, packageClaims, claims{
 		"ReactsToSignals": (*deployment).reactsToSignals,
 		"PassesItsUnitTests": func(d *deployment) {
@@ -106,6 +109,7 @@ func TestPythonPackage(t *testing.T) {
 	tasks := claims{"ImplementsDjangoTasks": (*deployment).implementsDjangoTasks}
 	rules := pythonTransactionClaims("direct", "race", "stray", "kept") // Django's transactions belong to a thread, and have no handle
 	check(t, "django", p.django(python), adapterClaims, rules, features, tasks, claims{"ReloadsChangedCode": (*deployment).reloadsChangedCode})
+	check(t, "django", p.django(python), roundTrips{withoutResult: 4, withResult: 4, inlinesResult: true}.claims())
 	t.Run("lts", func(t *testing.T) {
 		t.Parallel()
 		check(t, "django", p.django(ltsPython(t), "--processes", "2"), adapterClaims, rules, tasks)

@@ -201,6 +201,9 @@ type faultyProxy struct {
 	url          string
 	refusals     atomic.Int64 // new connections to close
 	failedBegins atomic.Int64 // connections to close when they begin a transaction
+
+	mu   sync.Mutex
+	sent map[net.Conn][]byte // everything that each client has sent
 }
 
 func startFaultyProxy(t *testing.T, database string) *faultyProxy {
@@ -215,7 +218,7 @@ func startFaultyProxy(t *testing.T, database string) *faultyProxy {
 	}
 	target := address.Host
 	address.Host = listener.Addr().String()
-	proxy := &faultyProxy{url: address.String()}
+	proxy := &faultyProxy{url: address.String(), sent: map[net.Conn][]byte{}}
 	var running sync.WaitGroup
 	t.Cleanup(func() {
 		_ = listener.Close()
@@ -256,6 +259,9 @@ func (p *faultyProxy) forward(client net.Conn, target string) {
 		if err != nil || beginStatement.Match(buffer[:n]) && p.failedBegins.Add(-1) >= 0 {
 			return
 		}
+		p.mu.Lock()
+		p.sent[client] = append(p.sent[client], buffer[:n]...)
+		p.mu.Unlock()
 		if _, err := server.Write(buffer[:n]); err != nil {
 			return
 		}
