@@ -232,6 +232,10 @@ func (c WorkerConfig) retryDelay(l delivery.Limits) verdict.RetryDelay {
 	}
 }
 
+// sharedResults returns how many results of external calls may wait for a shared commit before that commit is started early. It has a
+// minimum, because a worker with few slots would otherwise commit for nearly every call.
+func (c WorkerConfig) sharedResults() int { return max(c.Calls, 16) }
+
 // capacity returns how many messages the worker holds: normally twice as many as it runs concurrently. Quick external calls need
 // more messages to stay busy while NATS answers the next request. The second result is the limit for that case.
 func (c WorkerConfig) capacity(handlers []Handler) (normal, most int) {
@@ -240,7 +244,7 @@ func (c WorkerConfig) capacity(handlers []Handler) (normal, most int) {
 		case h.spec.AnswersInTransaction: // the lookahead needs enough waiting messages to fill its batches
 			normal, most = max(normal, 2*c.Calls), max(most, 32*c.Calls)
 		case h.spec.Outside:
-			normal, most = max(normal, 2*c.Calls), max(most, 8*c.Calls)
+			normal, most = max(normal, 2*c.Calls), max(most, 8*c.sharedResults())
 		default:
 			normal = max(normal, 2*c.BatchSize*c.Concurrency)
 		}

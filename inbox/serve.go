@@ -51,7 +51,7 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 
 	open, halt := context.WithCancel(work)
 	batches := w.newProcessor(ctx, open, c, s, w.cfg.Concurrency, w.cfg.BatchSize)
-	calls := processor.NewCaller(w.newProcessor(ctx, open, c, s, w.cfg.Calls, 1), batches.Queue, w.cfg.Calls)
+	calls := processor.NewCaller(w.newProcessor(ctx, open, c, s, w.cfg.Calls, 1), batches.Queue, w.cfg.sharedResults())
 	calls.Queue.Share(capacity.From(ctx))
 	ctx, stop := context.WithCancelCause(ctx)
 	var processors, keepers sync.WaitGroup
