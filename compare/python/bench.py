@@ -78,7 +78,7 @@ def measure(system: str, backlog: int) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("-rounds", type=int, default=3, help="number of times to repeat each measurement")
+    parser.add_argument("-rounds", type=int, default=5, help="number of times to repeat each measurement")
     parser.add_argument("-backlog", type=int, default=3000, help="number of tasks that only insert a row")
     parser.add_argument("-computations", type=int, default=60, help="number of CPU-bound tasks")
     args = parser.parse_args()
