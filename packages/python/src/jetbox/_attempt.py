@@ -155,6 +155,9 @@ class Attempt:
         try:
             await self._in_transaction()
         except BaseException as error:
+            # This is outside the transaction block, because leaving it can raise too: Django tries to reconnect.
+            if not self._xid and not self.in_test and isinstance(error, Exception):
+                raise Deferred("the job got no connection") from error
             if not self._xid or self._intact or not await self._has_committed():
                 raise
             if not self._answered:  # a retry would repeat the committed effects
@@ -167,17 +170,12 @@ class Attempt:
     async def _in_transaction(self) -> None:
         db = self._handlers.db
         async with AsyncExitStack() as stack:
-            try:
-                scripted = None if self.in_test else self._adapter._scripted_transaction()
-                tx = await enter(stack, self._nested or scripted or transaction(db))
-                sql = SQL(db, self._adapter._underlying(tx), self.definition.is_async)
-                script = replace(sql, scripted=True) if scripted else None
-                [start] = await (script(f"{_BEGIN}; {_START}") if script else sql(_START))
-                self._xid, role = start.split(" ", 1)
-            except Exception as error:
-                if self.in_test:
-                    raise
-                raise Deferred("the job got no connection") from error
+            scripted = None if self.in_test else self._adapter._scripted_transaction()
+            tx = await enter(stack, self._nested or scripted or transaction(db))
+            sql = SQL(db, self._adapter._underlying(tx), self.definition.is_async)
+            script = replace(sql, scripted=True) if scripted else None
+            [start] = await (script(f"{_BEGIN}; {_START}") if script else sql(_START))
+            self._xid, role = start.split(" ", 1)
             try:
                 await self._call_in(tx, sql, role)
                 await (self._resume(sql, role) if self.in_test else self._answer(sql, script, role))
