@@ -56,7 +56,7 @@ func (d *deployment) endsJobsAsTheirHandlersSay() {
 	for job, want := range map[string]string{
 		"ok":        `done "read committed"`,
 		"decline":   `done declined {"n":5}`,
-		"resume":    fmt.Sprintf(`done ["page2",2,"worker/%s"]`, ids["resume"]),
+		"resume":    fmt.Sprintf(`done ["page2",2,"worker/%s"] 1`, ids["resume"]), // a finished job keeps its failed attempts
 		"raise":     "dead 2",
 		"permanent": "dead 1",
 		"odd":       `done {"unencodable":true}`,
