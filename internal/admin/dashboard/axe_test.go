@@ -12,8 +12,7 @@ import (
 const axeScript = `(async () => {
 	const broken = [], kinds = new Set();
 	const look = async (where) => {
-		// All rules run, but axe-core does not describe the elements that pass, which would take most of the time.
-		for (const v of (await axe.run({ resultTypes: ["violations"] })).violations) for (const n of v.nodes) broken.push(where + v.id + ": " + n.html + " " + n.failureSummary);
+		for (const v of (await axe.run()).violations) for (const n of v.nodes) broken.push(where + v.id + ": " + n.html + " " + n.failureSummary);
 	};
 	await look("");
 	// Find each dialog just before opening it, because the page may replace its dialogs while axe-core is running.
