@@ -97,7 +97,7 @@ func killBeforeRecord(l *lab) {
 	relay, link := l.leading()
 	release := l.hold(lockLedgerSQL)
 	l.insert(0, many)
-	l.eventually(1, blockedSQL)
+	l.eventually(1, recordingSQL)
 	l.kill(relay, link)
 	l.eventually(0, terminateSQL)
 	release()
@@ -112,13 +112,15 @@ func killBeforeReply(l *lab) {
 	l.eventually(1, batchesSQL)
 	release := l.hold(lockLedgerSQL)
 	l.insert(1, many-1)
-	l.eventually(1, blockedSQL)
+	l.eventually(1, recordingSQL)
 	l.kill(relay, link)
 	release() // the backend does not know yet that nobody is listening
 	l.eventually(2, batchesSQL)
 }
 
 const (
+	// recordingSQL counts the sessions that are blocked in recording a batch. The lock can also block the pruning of the ledger.
+	recordingSQL  = blockedSQL + ` AND application_name = 'jetbox relay ledger'`
 	lockLedgerSQL = `LOCK TABLE jetbox.relay_batch IN EXCLUSIVE MODE`
 	batchesSQL    = `SELECT count(*) FROM jetbox.relay_batch`
 )

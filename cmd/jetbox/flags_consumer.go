@@ -164,6 +164,16 @@ func (p *consumerPlace) report(ctx context.Context, js jetstream.JetStream, away
 	return r
 }
 
+// complete adds what only Postgres knows: the pause of the consumer's queue, and its jobs that are waiting for room in the stream.
+func (r *brokerReport) complete(f holdups.Facts) {
+	r.Paused = r.Paused || f.HasPause(r.Stream, r.Consumer)
+	for _, c := range f.Consumers() {
+		if c.Stream == r.Stream && c.Name == r.Consumer {
+			r.Waiting = uint64(c.Waiting)
+		}
+	}
+}
+
 // queueReport is the state of one queue's consumer.
 type queueReport struct {
 	Queue string `json:"queue"`

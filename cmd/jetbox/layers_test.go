@@ -37,6 +37,7 @@ var layers = map[string]string{
 	"outbox/internal/read":         "declared metrics partitions records",
 	"outbox/internal/relaytest":    "postgres",
 	"outbox/internal/repair":       "declared ledger metrics ownership partitions postgres records",
+	"outbox/internal/reserve":      "records",
 	"outbox/internal/route":        "",
 	"outbox/internal/schedules":    "",
 	"outbox/internal/subscription": "metrics",

@@ -110,9 +110,9 @@ func (c statusCommand) once(ctx context.Context, w console, conn *pgx.Conn, plac
 	if len(place.queues) > 1 {
 		r.Queues = place.reportQueues(ctx, js, away)
 	}
-	r.Broker.Paused = r.Broker.Paused || facts.HasPause(r.Broker.Stream, r.Broker.Consumer)
-	for i, q := range r.Queues {
-		r.Queues[i].Paused = q.Paused || facts.HasPause(q.Stream, q.Consumer)
+	r.Broker.complete(facts)
+	for i := range r.Queues {
+		r.Queues[i].complete(facts)
 	}
 	if c.JSON {
 		return json.NewEncoder(w.stdout).Encode(r)

@@ -40,13 +40,14 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS
 	DELETE FROM jetbox.history WHERE seconds = 60 AND at < now() - interval '48 hours' OR seconds IN (3600, 86400) AND at < now() - interval '726 hours'
 $$;
 
--- backlog_in_postgres counts the jobs that are unpublished, or are waiting in Postgres for something other than a chosen time.
+-- backlog_in_postgres counts the jobs that are unpublished or reserved, or are waiting in Postgres for something other than a chosen time.
 CREATE OR REPLACE FUNCTION jetbox.backlog_in_postgres(most int) RETURNS TABLE (subject text, jobs bigint)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
-	SELECT j.subject, count(*) FROM (
-		SELECT * FROM jetbox.unpublished_subjects(most)
-		UNION ALL (SELECT h.subject FROM jetbox.held_job h WHERE h.place IN ('waiting', 'postponed') AND h.waits_for <> 'time' LIMIT most)
-	) AS j (subject) GROUP BY j.subject
+	SELECT j.subject, sum(j.jobs) FROM (
+		SELECT *, 1 FROM jetbox.unpublished_subjects(most)
+		UNION ALL (SELECT h.subject, 1 FROM jetbox.held_job h WHERE h.place IN ('waiting', 'postponed') AND h.waits_for <> 'time' LIMIT most)
+		UNION ALL SELECT v.subject, v.n - v.sent FROM jetbox.reserve v WHERE v.sent < v.n
+	) AS j (subject, jobs) GROUP BY j.subject
 $$;
 
 -- stats is the history for tools such as Grafana. docs/history.md describes its columns.

@@ -59,7 +59,7 @@ END $$;
 -- for the consumer. If the relay found that out by itself, a failover within these seconds could undo effects that nobody has compared.
 CREATE OR REPLACE FUNCTION jetbox.take_over(stream text, name text, floor bigint) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-	UPDATE jetbox.consumer c SET took_over_at = now(), confirmed = coalesce(c.confirmed, least((
+	UPDATE jetbox.consumer c SET took_over_at = now(), confirmed = coalesce(c.confirmed, least(jetbox.first_reserved($1) - 1, (
 		SELECT coalesce(max(b.seq), 0) FROM jetbox.relay_batch b WHERE b.stream = $1 AND b.stream_seq <= $3
 			AND b.stream_created = (SELECT n.stream_created FROM jetbox.relay_batch n WHERE n.stream = $1 ORDER BY n.seq DESC LIMIT 1)), (
 		-- Messages that were moved from another stream are compared too, unless the consumer starts after them.

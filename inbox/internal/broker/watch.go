@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -36,6 +37,7 @@ type Backlog interface {
 func (c *Connection) Watch(ctx context.Context, backlogs ...Backlog) error {
 	every := c.allows.AckWait / 3
 	checked, silent := time.Now(), 0
+	var reserved reservedCount
 	for wait.Sleep(ctx, min(every, watchBusy)) {
 		busy := c.arrived.Swap(0) > 0 || c.inflight.len() > 0
 		wasPaused := c.paused.Load()
@@ -51,7 +53,8 @@ func (c *Connection) Watch(ctx context.Context, backlogs ...Backlog) error {
 		pending := c.conn.IsConnected() // assume that messages are pending if the request timed out on an open connection
 		if err == nil {
 			info.Paused = info.Paused || c.paused.Load()
-			pending = c.observe(info)
+			reserved.update(ctx, c, info)
+			pending = c.observe(info, reserved.jobs)
 			c.share(ctx, info, backlogs)
 		}
 		if silent++; busy || !pending {
@@ -96,9 +99,28 @@ func (c *Connection) IsPaused(ctx context.Context) bool {
 	return c.paused.Load() || err == nil && info.Paused
 }
 
+// reservedCount is the number of the consumer's jobs that stay in the outbox until the stream has room for them.
+type reservedCount struct {
+	jobs int64
+	at   time.Time
+}
+
+// update counts the jobs at most every five seconds, and only while the consumer has a backlog.
+func (r *reservedCount) update(ctx context.Context, c *Connection, info *jetstream.ConsumerInfo) {
+	if info.NumPending == 0 && r.jobs == 0 || info.NumPending > 0 && time.Since(r.at) < 5*time.Second {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	r.at = time.Now()
+	if err := c.cfg.DB.QueryRow(ctx, `SELECT jetbox.reserved_jobs($1, $2)`, c.cfg.Stream, c.Filters()).Scan(&r.jobs); err != nil {
+		c.cfg.Log.LogAttrs(ctx, slog.LevelDebug, "could not count the jobs that are waiting in the outbox, will retry", slog.Any("error", err))
+	}
+}
+
 // observe updates the metrics, and reports whether the consumer has messages that NATS could deliver.
-func (c *Connection) observe(info *jetstream.ConsumerInfo) (pending bool) {
-	c.cfg.Metrics.Pending.Set(float64(info.NumPending))
+func (c *Connection) observe(info *jetstream.ConsumerInfo, reserved int64) (pending bool) {
+	c.cfg.Metrics.Pending.Set(float64(info.NumPending) + float64(reserved))
 	c.cfg.Metrics.AckPending.Set(float64(info.NumAckPending))
 	c.cfg.Crowd(info.NumAckPending > streams.MaxAckPending/2)
 	full := info.Config.MaxAckPending > 0 && info.NumAckPending >= info.Config.MaxAckPending

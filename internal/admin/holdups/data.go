@@ -94,6 +94,7 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	b.Queue(busySQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Busy) })
 	b.Queue(transactionsSQL, oldTransaction).Query(into(&f.Transactions))
 	b.Queue(imminentSQL).Query(into(&f.imminent))
+	b.Queue(reservedSQL, maxSubjects).Query(into(&f.reserved))
 	b.Queue(locksSQL).Query(into(&f.Locks))
 	b.Queue(heldKeysSQL).Query(into(&f.Held))
 	b.Queue(unconsumedSQL, lasting).Query(into(&f.Unconsumed))

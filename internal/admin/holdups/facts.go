@@ -57,9 +57,10 @@ type Facts struct {
 	NATS     string         // why the streams could not be read, or "" if they could
 	Off      doctor.Finding // set if NATS is reachable but JetStream is unavailable
 	Streams  []Stream
-	imminent []Untaken // the rows of imminentSQL
-	past     []string  // the names of streams that are no longer declared
-	current  []string  // the names of the streams that the latest leader has declared
+	imminent []Untaken  // the rows of imminentSQL
+	reserved []reserved // the rows of reservedSQL
+	past     []string   // the names of streams that are no longer declared
+	current  []string   // the names of the streams that the latest leader has declared
 }
 
 // Limits for counting, and thresholds for reporting a problem.
@@ -94,7 +95,7 @@ type Stream struct {
 	Replicas   int
 	StandIn    bool             // whether this is an in-memory substitute for a stream whose files NATS may still have
 	Floor      int64            // the sequence number just before the stream's first message
-	BySubject  map[string]int64 // the number of messages per subject; only for a work queue with at most maxSubjects subjects
+	BySubject  map[string]int64 // the number of messages per subject, including reserved jobs; only for a work queue with at most maxSubjects subjects
 	Consumers  []Consumer
 	Refused    []Untaken // subjects whose messages stay in Postgres, because another program's stream does not accept them
 	Fix        string    // the change to jetbox.yaml that would fix Refused
@@ -114,7 +115,7 @@ type Consumer struct {
 	Stream, Name string
 	Queue        string        // the name of the queue that the consumer implements
 	Subjects     []string      // if empty, the consumer receives all subjects
-	Waiting      int64         // messages that have not been delivered yet
+	Waiting      int64         // messages that have not been delivered yet, including reserved jobs
 	InHand       int64         // unacknowledged messages, including those waiting for a retry
 	Asks         bool          // a worker is waiting for messages
 	Quiet        time.Duration // the time since the last delivery or acknowledgement
@@ -188,6 +189,7 @@ func Read(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, away erro
 		f.Embedded = f.Embedded || errors.Is(away, locate.ErrNoLeader)
 		return f, nil
 	}
+	f.addReserved()
 	f.Streams = append(f.Streams, readPast(ctx, js, f.past)...)
 	return f, unlessBlocked(ctx, conn.Config(), func(ctx context.Context) error { return f.readAnswering(ctx, conn) })
 }

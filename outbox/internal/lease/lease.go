@@ -54,7 +54,8 @@ func (l *Lease) Valid() bool { return time.Now().Before(*l.until.Load()) }
 // the lease never expires later in this process than in the database.
 func (l *Lease) Extend(asked time.Time) { l.until.Store(new(asked.Add(l.TTL))) }
 
-const listenLeaseSQL = `LISTEN jetbox_lease`
+// listenLeaseSQL also tells jetbox.abandon_reserve that this relay can continue with the reserve of its predecessor.
+const listenLeaseSQL = `LISTEN jetbox_lease; SET jetbox.knows_reserve = on`
 
 // Obstacle describes why a relay cannot acquire the lease.
 type Obstacle struct {

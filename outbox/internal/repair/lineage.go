@@ -98,7 +98,8 @@ func (l Lineage) Check(ctx context.Context, conn *pgx.Conn) (cluster string, err
 const (
 	adoptSQL       = `SELECT jetbox.adopt_outbox()`
 	clearLedgerSQL = `
-WITH past AS (DELETE FROM jetbox.past_position), newest AS (SELECT stream, max(seq) AS seq FROM jetbox.relay_batch GROUP BY stream)
+WITH past AS (DELETE FROM jetbox.past_position), reserved AS (DELETE FROM jetbox.reserve),
+	newest AS (SELECT stream, max(seq) AS seq FROM jetbox.relay_batch GROUP BY stream)
 DELETE FROM jetbox.relay_batch b USING newest n WHERE b.stream = n.stream AND b.seq < n.seq`
 )
 

@@ -55,15 +55,18 @@ func (l Losses) Check(ctx context.Context, db database.DB, name string, generati
 	recreated := !streams.IsOf(info, newest.Created)
 	reason := "the stream had lost messages"
 	target, err := intact(ctx, db, info, has)
-	if recreated && l.OwnBroker && info.Config.Retention == jetstream.WorkQueuePolicy {
-		reason = movedHere
+	embedded := l.OwnBroker && info.Config.Retention == jetstream.WorkQueuePolicy
+	if embedded { // no batch is known to be intact, because its reserved jobs may have been published long after it
 		target, err = l.takeOver(ctx, db, name)
+	}
+	if embedded && recreated {
+		reason = movedHere
 	} else {
 		l.Log.LogAttrs(ctx, slog.LevelError, "stream has lost acknowledged messages, so they are being republished",
 			slog.String("stream", name), slog.Int64("recorded_seq", newest.Last), slog.Uint64("has_seq", has.LastSeq), slog.Bool("recreated", recreated))
 		l.Metrics.Rewinds.Inc()
 	}
-	if err == nil && recreated && info.Config.Retention == jetstream.WorkQueuePolicy {
+	if err == nil && (recreated || embedded) && info.Config.Retention == jetstream.WorkQueuePolicy {
 		// Mark the messages that are older than the stream's max_age as expired before rewinding, so that the rewind does not
 		// republish them.
 		err = errors.Join(EndDropped(ctx, db, l.JS, name), resendMoved(ctx, db, name))
@@ -99,9 +102,9 @@ func intact(ctx context.Context, db database.DB, info *jetstream.StreamInfo, has
 
 const settledSQL = `SELECT coalesce((SELECT settled FROM jetbox.relay_stream WHERE name = $1), 0)`
 
-// takeOver purges this process's copy of a work queue that was last hosted on another process's NATS server. It returns
-// the last batch whose messages had all been acknowledged on that other server. Purging is safe, because any messages
-// that remain from this process's earlier term as leader are also in the outbox.
+// takeOver purges this process's copy of a work queue that has lost messages, or was last hosted on another process's NATS
+// server. It returns the last batch whose messages had all been acknowledged. Purging is safe, because any messages
+// that remain are also in the outbox.
 func (l Losses) takeOver(ctx context.Context, db database.DB, name string) (seq int64, err error) {
 	stream, err := l.JS.Stream(ctx, name)
 	if err == nil {
@@ -113,6 +116,6 @@ func (l Losses) takeOver(ctx context.Context, db database.DB, name string) (seq 
 	if err := db.QueryRow(ctx, settledSQL, name).Scan(&seq); err != nil {
 		return 0, fmt.Errorf("find the last acknowledged batch of stream %s: %w", name, err)
 	}
-	l.Log.LogAttrs(ctx, slog.LevelDebug, "the stream has moved to this process, so unfinished jobs are being republished", slog.String("stream", name))
+	l.Log.LogAttrs(ctx, slog.LevelDebug, "the stream has been emptied, and its unfinished jobs are being republished", slog.String("stream", name))
 	return seq, nil
 }

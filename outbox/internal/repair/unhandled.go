@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"time"
 
@@ -27,6 +28,7 @@ const (
 
 	programsSQL      = `SELECT program, consumers, known, scope, timeout, jetbox.is_live(d) AS live FROM jetbox.worker_handlers d WHERE stream = $1`
 	noteUnhandledSQL = `SELECT * FROM jetbox.note_unhandled($1, '', $2, $3, '10 seconds')`
+	reservedSQL      = `SELECT ARRAY (SELECT DISTINCT subject FROM jetbox.reserve WHERE stream = $1 AND sent < n LIMIT $2)`
 	assignSQL        = `SELECT jetbox.assign_subjects($1, $2)`
 	widenSQL         = `SELECT jetbox.widen_scopes($1, $2)`
 )
@@ -58,7 +60,11 @@ func NoteUnhandled(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, 
 	if err != nil || len(programs) == 0 {
 		return err
 	}
-	subjects, err := withoutConsumer(asking, s, programs)
+	reserved, err := database.Value[[]string](ctx, conn, "list the subjects of the reserved jobs", reservedSQL, stream, maxSubjects)
+	if err != nil {
+		return err
+	}
+	subjects, err := withoutConsumer(asking, s, reserved, programs)
 	if err != nil {
 		return fmt.Errorf("find the subjects of stream %s that no consumer receives: %w", stream, err)
 	}
@@ -98,9 +104,9 @@ func NoteUnhandled(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, 
 	return err
 }
 
-// withoutConsumer returns the sorted subjects that have messages in s but no consumer. It ignores the consumers of queues that
+// withoutConsumer returns the sorted subjects that have messages in s or its reserve, but no consumer. It ignores the consumers of queues that
 // their program has removed from its configuration.
-func withoutConsumer(ctx context.Context, s jetstream.Stream, programs []program) (subjects []string, err error) {
+func withoutConsumer(ctx context.Context, s jetstream.Stream, reserved []string, programs []program) (subjects []string, err error) {
 	var taken []string
 	listed, list := 0, s.ListConsumers(ctx)
 	for c := range list.Info() {
@@ -122,11 +128,11 @@ func withoutConsumer(ctx context.Context, s jetstream.Stream, programs []program
 	if err != nil {
 		return nil, err
 	}
-	for subject := range info.State.Subjects {
+	for _, subject := range slices.AppendSeq(reserved, maps.Keys(info.State.Subjects)) {
 		if !isTaken(subject) && wire.CheckSubject(subject) == nil {
 			subjects = append(subjects, subject)
 		}
 	}
 	slices.Sort(subjects)
-	return subjects, nil
+	return slices.Compact(subjects), nil
 }
