@@ -3,8 +3,8 @@
 // A message exists if and only if the transaction that enqueued it committed.
 // Every committed message is published at least once, unless it was cancelled or
 // merged into another one, or it ends in jetbox.dead_letter with a reason. Messages
-// of one key reach their stream in the order of their rows. A message may be published
-// more than once: the consumer's inbox is what makes its effects happen once.
+// of one key reach their stream in the order of their rows, unless their transactions overlap. A message
+// may be published more than once: the consumer's inbox is what makes its effects happen once.
 //
 // jetbox.Enqueue inserts rows, as plain SQL from any language does. A [Relay] follows:
 //

@@ -3,6 +3,7 @@ package differential
 import (
 	"bytes"
 	"context"
+	"flag"
 	"fmt"
 	"net"
 	"net/http/httptest"
@@ -21,6 +22,8 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
+
+var boundFlag = flag.Int("bound", 10_000, "how many undelivered jobs of a queue the embedded NATS holds; at least 2")
 
 // installation is a database, its jetbox processes, and the services that their handlers call.
 type installation struct {
@@ -134,7 +137,9 @@ func (in *installation) path(name string) string { return filepath.Join(in.dir, 
 // environment returns the environment variables for jetbox. Unless in.variables has NATS_URL, jetbox up starts its own broker,
 // and commands find that broker through the database.
 func (in *installation) environment() []string {
-	return append([]string{"PATH=" + os.Getenv("PATH"), "DATABASE_URL=" + in.databaseURL, "JETBOX_DATA_DIR=" + in.path("operator")}, in.variables...)
+	return append([]string{
+		"PATH=" + os.Getenv("PATH"), "DATABASE_URL=" + in.databaseURL, "JETBOX_DATA_DIR=" + in.path("operator"), fmt.Sprint("PGOPTIONS=-c jetbox.test_queue_bound=", *boundFlag),
+	}, in.variables...)
 }
 
 // run runs a jetbox command.

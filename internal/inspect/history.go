@@ -24,6 +24,8 @@ type OutboxRow struct {
 	Streams map[string]StreamState `json:"streams,omitempty" db:"-"`
 	Turn    bool                   `json:"turn,omitempty"` // the relay inserted this row when the message got its turn
 	Held    bool                   `json:"held,omitempty"` // the row was not published, because the message had to wait for its turn
+	// Reserved is true while the row is waiting in the outbox for room in its queue. The other fields describe it as published.
+	Reserved bool `json:"reserved,omitempty"`
 }
 
 // StreamState is the state of a NATS stream at the time that a batch was recorded.
@@ -46,6 +48,7 @@ const hasRuleSQL = `EXISTS (SELECT FROM jetbox.subject r
 const historySQL = `
 SELECT o.id, o.subject, o.key, o.created_at, b.seq AS batch, b.published_at, s.name AS stream, b.stream_seq,
 	o.turn IS NOT NULL AS turn,
+	EXISTS (SELECT FROM jetbox.reserve v WHERE (v.stream, v.seq, v.subject) = (s.name, b.seq, o.subject) AND o.id >= v.ids[v.sent + 1]) AS reserved,
 	o.turn IS NULL AND (o.unique_key IS NOT NULL OR ` + hasRuleSQL + ` OR EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = $1 AND w.id = o.id))
 		AND (coalesce(lead(o.turn IS NOT NULL) OVER (ORDER BY o.id), EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = $1)
 			OR EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = $1 AND i.consumer = '$relay' AND i.result ->> 'merged_into' IS NOT NULL))

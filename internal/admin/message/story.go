@@ -239,6 +239,8 @@ func fromOutbox(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment,
 		case r.Batch == nil:
 		case r.Held:
 			list = append(list, Moment{At: *r.PublishedAt, What: held, Text: "in Postgres until it may run"})
+		case r.Reserved:
+			list = append(list, Moment{At: *r.PublishedAt, What: held, Text: "in Postgres behind the backlog of its queue"})
 		default:
 			text := fmt.Sprintf("in batch %d", *r.Batch)
 			if r.Stream != nil && r.StreamSeq != nil {

@@ -94,11 +94,13 @@ func (r *Reserve) read(ctx context.Context, q *queue, room load) (b *records.Bat
 	slices.SortFunc(jobs, func(a, b job) int { return cmp.Or(cmp.Compare(a.Seq, b.Seq), cmp.Compare(a.id, b.id)) })
 	b = &records.Batch{Taken: map[records.Reservation]int{}}
 	var ids []int64
+	places := map[int64]int{}
 	for _, j := range jobs {
 		if len(ids) == room.jobs || b.Size >= room.bytes {
 			break
 		}
 		b.Taken[j.Reservation]++
+		places[j.id] = len(ids)
 		ids, b.Size, b.Unchecked = append(ids, j.id), b.Size+j.Size, b.Unchecked || j.Unchecked
 	}
 	rows, _ := r.cfg.DB.Query(ctx, rowsSQL, records.BinaryFormat, slices.Min(ids), slices.Max(ids), ids) // AppendRows returns the query's error
@@ -108,6 +110,6 @@ func (r *Reserve) read(ctx context.Context, q *queue, room load) (b *records.Bat
 	if err != nil {
 		return nil, false, fmt.Errorf("read reserved jobs: %w", err)
 	}
-	slices.SortFunc(b.Rows, records.ByID)
+	slices.SortFunc(b.Rows, func(x, y records.Row) int { return places[x.ID] - places[y.ID] })
 	return b, len(ids) == len(jobs) && len(ids) < room.jobs, nil
 }
