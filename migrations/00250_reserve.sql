@@ -4,11 +4,11 @@ CREATE TABLE jetbox.reserve (
 	stream     text     NOT NULL,
 	seq        bigint   NOT NULL, -- the batch in jetbox.relay_batch
 	subject    text     NOT NULL,
-	ids        bigint[] NOT NULL, -- the rows of the outbox, in order; only the first id is kept once all have been published
-	n          int      NOT NULL, -- the number of these rows
+	ids        bigint[] NOT NULL, -- the ids of the outbox rows, in order; only the first id is kept once all rows have been published
+	n          int      NOT NULL, -- the number of outbox rows in this entry
 	size       int      NOT NULL, -- their average size in bytes
-	unchecked  boolean  NOT NULL, -- they were read again after a loss, so some of their jobs may have finished
-	sent       int      NOT NULL DEFAULT 0, -- how many of them have been published
+	unchecked  boolean  NOT NULL, -- the rows were read again after the stream lost messages, so some of their jobs may have finished
+	sent       int      NOT NULL DEFAULT 0, -- how many of the rows have been published
 	stream_seq bigint   NOT NULL DEFAULT 0, -- the stream's last sequence number when sent last changed
 	PRIMARY KEY (stream, seq, subject)
 );

@@ -8,7 +8,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/repair"
 )
 
-// While jobs are reserved, the relay asks NATS whether their queues have room. The pause between two checks doubles while none has.
+// While jobs are reserved, the relay asks NATS whether their queues have room. The pause between checks doubles while no queue has room.
 const minRefillPause, maxRefillPause = 10 * time.Millisecond, 500 * time.Millisecond
 
 // nextPublished waits for the next published batch, and refills the queues from the reserve in the meantime. It returns nil once in is closed.
@@ -29,7 +29,7 @@ func (p *pipeline) nextPublished(ctx context.Context, in <-chan *records.Batch) 
 		if p.refilled, p.refillPause = time.Now(), min(2*p.refillPause, maxRefillPause); hadRoom {
 			p.refillPause = minRefillPause
 		}
-		if p.position.Open() { // leave most of the time to the reader, because other queues are waiting for the end of its window
+		if p.position.Open() { // give the reader most of the time, because other queues are waiting for it to finish its window
 			p.refilled = p.refilled.Add(min(4*time.Since(began), time.Second))
 		}
 	}

@@ -20,7 +20,7 @@ const (
 	reservedSQL = `SELECT coalesce(sum(n - sent), 0) FROM jetbox.reserve`
 )
 
-// backlogLab is a work queue that holds queueBound jobs per consumer. The test plays the workers.
+// backlogLab is a work queue that holds queueBound jobs per consumer. The test acts as the workers.
 type backlogLab struct {
 	*lab
 	sent int // the number of jobs that have been enqueued; each job's payload has its number
@@ -33,7 +33,7 @@ func newBacklogLab(t *testing.T) *backlogLab {
 	return l
 }
 
-// boundedRelay starts a relay that treats the lab's server as its own, and waits for the stream.
+// boundedRelay starts a relay that treats the lab's NATS server as embedded, and waits for the stream.
 func (l *backlogLab) boundedRelay(change ...func(*outbox.RelayConfig)) (stop func()) {
 	db := l.db.Config().ConnConfig
 	db.RuntimeParams["jetbox.test_queue_bound"] = strconv.Itoa(queueBound)
@@ -100,7 +100,7 @@ func (l *backlogLab) work(c jetstream.Consumer, n int) (numbers []int) {
 func (l *backlogLab) wantNext(c jetstream.Consumer, want []int) {
 	l.t.Helper()
 	if got := l.work(c, len(want)); !slices.Equal(got, want) {
-		l.t.Fatalf("the queue has delivered\n%v, want\n%v", got, want)
+		l.t.Fatalf("the queue delivered\n%v, want\n%v", got, want)
 	}
 }
 
@@ -256,7 +256,8 @@ func TestReserve_KeepsTheOrderAndRepeatsNothingAfter(t *testing.T) {
 	}
 }
 
-// awaitComparison waits until the relay has checked the inboxes for lost jobs. It adds a consumer whose checkpoint shows that.
+// awaitComparison waits until the relay has checked the inboxes for lost jobs. It detects that by adding a consumer, and waiting
+// for the relay to set that consumer's checkpoint.
 func (l *backlogLab) awaitComparison() {
 	l.t.Helper()
 	l.queue("witness", "witness")

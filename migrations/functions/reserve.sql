@@ -1,9 +1,10 @@
--- The reserve keeps the end of a long queue out of the embedded NATS. Package outbox/internal/reserve fills and empties it.
+-- The reserve lists the jobs that stay in the outbox because their queue in the embedded NATS is full. Package outbox/internal/reserve
+-- maintains it.
 --
--- For all other purposes, a reserved job is in its stream: it is waiting for a worker, and it is lost together with the stream.
+-- For all other purposes, a reserved job counts as being in its stream: it is waiting for a worker, and it is lost together with the stream.
 
--- first_reserved returns the first batch of a stream whose reserved jobs are not all known to be acknowledged, or the largest bigint. From that
--- batch on, a job that is missing from the stream may be neither finished nor lost.
+-- first_reserved returns the first batch of a stream whose reserved jobs are not all known to be acknowledged, or the largest bigint if there
+-- is none. From that batch on, a job that is missing from the stream is not necessarily finished or lost, because it may still be reserved.
 CREATE OR REPLACE FUNCTION jetbox.first_reserved(stream text) RETURNS bigint LANGUAGE plpgsql STABLE AS $$
 BEGIN
 	RETURN (SELECT coalesce(min(v.seq), 9223372036854775807) FROM jetbox.reserve v WHERE v.stream = $1);
@@ -18,9 +19,9 @@ BEGIN
 		WHERE coalesce($2, '{}') = '{}' OR jetbox.matches(s.subject, $2));
 END $$;
 
--- abandon_reserve runs when a relay of schema 220, which does not know the reserve, becomes the leader. If that relay kept its stream, it would
--- publish new jobs ahead of the reserved ones. The new ledger row names an incarnation that no stream has, so the relay empties its stream
--- and republishes the unfinished jobs in order, as it does after a failover.
+-- abandon_reserve runs when a relay of schema 220, which predates the reserve, becomes the leader. If that relay kept its stream, it would
+-- publish new jobs ahead of the reserved ones. This trigger therefore adds a ledger row with a creation time that matches no stream. The relay
+-- then empties its stream and republishes the unfinished jobs in order, as it does after a failover.
 CREATE OR REPLACE FUNCTION jetbox.abandon_reserve() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 BEGIN

@@ -19,7 +19,7 @@ UPDATE jetbox.reserve v SET sent = v.sent + t.n, stream_seq = $2, ids = CASE WHE
 FROM unnest($3::bigint[], $4::text[], $5::int[]) AS t (seq, subject, n) WHERE (v.stream, v.seq, v.subject) = ($1, t.seq, t.subject)`
 )
 
-// reserveRows adds the reserved rows of b to jetbox.reserve, under the ledger's newest row.
+// reserveRows adds the reserved rows of b to jetbox.reserve. The entries refer to the ledger's newest row.
 func (l *Ledger) reserveRows(ctx context.Context, tx pgx.Tx, b *records.Batch) error {
 	if b.Reserved == 0 {
 		return nil
@@ -40,7 +40,7 @@ func (l *Ledger) reserveRows(ctx context.Context, tx pgx.Tx, b *records.Batch) e
 	return database.Exec(ctx, tx, "reserve the jobs of full queues", reserveSQL, l.Stream, l.Seq, all, b.Unchecked, subjects, ends, counts, sizes)
 }
 
-// takeRows records that the rows of b have left jetbox.reserve.
+// takeRows records in jetbox.reserve that the rows of b have been published.
 func (l *Ledger) takeRows(ctx context.Context, tx pgx.Tx, b *records.Batch) error {
 	if len(b.Taken) == 0 {
 		return nil

@@ -104,7 +104,7 @@ func NoteUnhandled(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, 
 	return err
 }
 
-// withoutConsumer returns the sorted subjects that have messages in s or its reserve, but no consumer. It ignores the consumers of queues that
+// withoutConsumer returns the sorted subjects that have messages in s or reserved jobs, but no consumer. It ignores the consumers of queues that
 // their program has removed from its configuration.
 func withoutConsumer(ctx context.Context, s jetstream.Stream, reserved []string, programs []program) (subjects []string, err error) {
 	var taken []string

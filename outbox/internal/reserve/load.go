@@ -14,24 +14,25 @@ const (
 	lostSQL = `
 DELETE FROM jetbox.reserve v USING jetbox.relay_batch r
 WHERE r.stream = v.stream AND r.seq > v.seq AND r.rewound_to < v.seq AND r.lost_until IS NOT NULL`
-	// movedSQL enqueues the jobs again that were reserved for another stream, if this stream has their subject now.
+	// movedSQL re-enqueues the jobs that were reserved for another stream, if their subject has moved to this stream.
 	movedSQL = `
 WITH moved AS (DELETE FROM jetbox.reserve WHERE stream <> $1 AND subject ~ $2 RETURNING ids[sent + 1:]), job AS (SELECT unnest(ids) AS id FROM moved)
 INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type, resend, turn, created_at)
 SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, true, turn, created_at FROM jetbox.outbox
 WHERE EXISTS (TABLE job) AND id BETWEEN (SELECT min(id) FROM job) AND (SELECT max(id) FROM job) AND id IN (TABLE job) ORDER BY id`
-	// stateSQL also returns the number of jobs at which a queue is full. Only tests set jetbox.test_queue_bound.
+	// stateSQL returns whether the reserve has any entries, and the number of jobs at which a queue is full.
+	// Only tests set jetbox.test_queue_bound.
 	stateSQL = `SELECT EXISTS (TABLE jetbox.reserve), coalesce(nullif(current_setting('jetbox.test_queue_bound', true), '')::int, 10000)`
 )
 
-// Load returns the reserve of a stream. The stream must have been checked for lost messages.
+// Load returns the reserve of a stream. The caller must first check the stream for lost messages.
 func Load(ctx context.Context, cfg Config) (*Reserve, error) {
 	stream, all := cfg.Stream.CachedInfo().Config, &queue{}
 	r := &Reserve{
 		cfg: cfg, name: stream.Name, full: load{bytes: 16 << 20}, bounded: cfg.OwnBroker && keepsEveryJob(stream), queues: []*queue{all}, ahead: map[int64]bool{},
 	}
 	if err := cfg.DB.QueryRow(ctx, stateSQL).Scan(&all.behind, &r.full.jobs); err != nil {
-		return nil, fmt.Errorf("look for reserved jobs: %w", err)
+		return nil, fmt.Errorf("check for reserved jobs: %w", err)
 	}
 	r.unmeasured = r.full // so that the queues are measured before the first job is admitted
 	if !all.behind {
@@ -43,7 +44,8 @@ func Load(ctx context.Context, cfg Config) (*Reserve, error) {
 	return r, database.Exec(ctx, cfg.DB, "enqueue the reserved jobs whose subjects have moved", movedSQL, r.name, cfg.Takes)
 }
 
-// keepsEveryJob reports whether a stream is a work queue that never drops a job. NATS can only expire or discard the jobs that it holds.
+// keepsEveryJob reports whether a stream is a work queue that never drops a job. Other streams must receive every job,
+// because NATS can only expire or discard the jobs that it holds.
 func keepsEveryJob(c jetstream.StreamConfig) bool {
 	discards := c.MaxMsgsPerSubject > 0 || c.Discard == jetstream.DiscardOld && (c.MaxMsgs > 0 || c.MaxBytes > 0)
 	return c.Retention == jetstream.WorkQueuePolicy && c.MaxAge == 0 && !discards

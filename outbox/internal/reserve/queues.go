@@ -12,12 +12,12 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
-// load is an amount of jobs.
+// load is a number of jobs and their total size.
 type load struct{ jobs, bytes int }
 
 func (l *load) add(row *records.Row) { l.jobs, l.bytes = l.jobs+1, l.bytes+row.Size() }
 
-// fill returns l as a share of a full queue.
+// fill returns l as a fraction of a full queue, or 0 if queues are unbounded.
 func (r *Reserve) fill(l load) float64 {
 	if !r.bounded {
 		return 0
@@ -31,19 +31,19 @@ type queue struct {
 	pattern string // a regular expression for its subjects
 
 	undelivered load // the last measurement, plus the jobs that have been admitted since
-	window      load // the jobs that have been admitted from the open window
+	window      load // the jobs that have been admitted from the reader's current window
 
-	behind  bool  // it may have reserved jobs
-	drained bool  // the last refill published all of its jobs in jetbox.reserve
-	from    int64 // it has no unpublished jobs in the batches before this one
+	behind  bool  // the queue may have reserved jobs
+	drained bool  // the last refill published all the jobs that jetbox.reserve listed for the queue
+	from    int64 // the first batch of the ledger that may have reserved jobs for the queue
 }
 
 func (r *Reserve) queueOf(subject string) *queue {
 	return r.queues[slices.IndexFunc(r.queues, func(q *queue) bool { return streams.FiltersTake(q.filters, subject) })]
 }
 
-// measure asks NATS for the queues and their undelivered jobs. The reserve stores subjects and not queues, so its jobs follow a handler
-// that moves to another queue.
+// measure asks NATS for the queues and their undelivered jobs. The reserve stores subjects rather than queues, so when a
+// handler moves to another queue, its reserved jobs move with it.
 func (r *Reserve) measure(ctx context.Context) error {
 	if !r.bounded {
 		return nil
@@ -55,7 +55,7 @@ func (r *Reserve) measure(ctx context.Context) error {
 	all, behind := load{int(info.State.Msgs), int(info.State.Bytes)}, r.isBehind()
 	var queues []*queue
 	add := func(filters []string, pattern string, jobs int) {
-		q := &queue{filters: filters, pattern: pattern, behind: behind} // a new set of subjects may include reserved ones
+		q := &queue{filters: filters, pattern: pattern, behind: behind} // a new or changed queue may cover subjects that have reserved jobs
 		if i := slices.IndexFunc(r.queues, func(q *queue) bool { return q.pattern == pattern }); i >= 0 {
 			q = r.queues[i]
 		}
@@ -77,7 +77,7 @@ func (r *Reserve) measure(ctx context.Context) error {
 		taken, rest = append(taken, filters...), rest-int(c.NumPending)-c.NumAckPending
 	}
 	if err := consumers.Err(); err != nil {
-		// The server of a Go program may forbid this request, which then times out. Its queues have no bound.
+		// A NATS server that a Go program embeds may deny this request, which then times out. In that case, the queues are unbounded.
 		if r.bounded = !errors.Is(r.cfg.NC.LastError(), nats.ErrPermissionViolation); !r.bounded {
 			return nil
 		}

@@ -12,8 +12,8 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
-// Refill passes the next reserved jobs of each queue that is at most half full to publish, which must also record them. It reports
-// whether there was such a queue.
+// Refill calls publish with the next reserved jobs of each queue that is at most half full. publish must also record the jobs in the
+// ledger. Refill reports whether any queue with reserved jobs had room.
 func (r *Reserve) Refill(ctx context.Context, publish func(context.Context, *records.Batch) error) (hadRoom bool, err error) {
 	r.mu.Lock()
 	err = r.measure(ctx)
@@ -55,14 +55,14 @@ func (r *Reserve) refill(ctx context.Context, q *queue, room load, publish func(
 }
 
 const (
-	// nextSQL returns the entries of a queue's first batches, until these have $5 unpublished jobs.
+	// nextSQL returns a queue's entries from the oldest batches, as many batches as are needed to reach $5 unpublished jobs.
 	nextSQL = `
 SELECT seq, subject, size, unchecked, ids[sent + 1 : sent + $5::int] AS ids FROM (
 	SELECT v.*, sum(n - sent) OVER (ORDER BY seq RANGE BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS earlier FROM (
 		SELECT * FROM jetbox.reserve WHERE stream = $1 AND seq >= $2 AND sent < n AND subject ~ $3 AND subject ~ $4
 		ORDER BY seq FETCH FIRST ($5::int) ROWS WITH TIES) v) v
 WHERE coalesce(earlier, 0) < $5::int`
-	// rowsSQL does not find the rows that have been truncated because their jobs have ended.
+	// rowsSQL may return fewer rows than ids, because the rows of jobs that have ended may have been truncated.
 	rowsSQL = `SELECT ` + records.RowColumns + ` FROM jetbox.outbox WHERE id BETWEEN $1 AND $2 AND (id IN (SELECT unnest($3::bigint[]))) IS TRUE`
 )
 
@@ -90,7 +90,7 @@ func (r *Reserve) read(ctx context.Context, q *queue, room load) (b *records.Bat
 			jobs = append(jobs, job{&entries[i], id})
 		}
 	}
-	// The order must span the subjects, because a key can have jobs on several of them.
+	// Sort across subjects, because one key can have jobs on several subjects.
 	slices.SortFunc(jobs, func(a, b job) int { return cmp.Or(cmp.Compare(a.Seq, b.Seq), cmp.Compare(a.id, b.id)) })
 	b = &records.Batch{Taken: map[records.Reservation]int{}}
 	var ids []int64
