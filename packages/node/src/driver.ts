@@ -16,7 +16,7 @@ export interface Driver<Tx extends Db, Db = Tx> extends Database<Tx, Db> {
   confirmsCommit?: boolean
   /** Like `transaction`, but sends `first` together with BEGIN, and lets work send statements together with COMMIT. */
   pipelined?<Result>(first: string, work: Work<Tx, Result>): Promise<Result>
-  /** Like `transaction`, but also passes on the guard of its client, which may have sent `first` together with BEGIN. */
+  /** Like `transaction`, but also passes the client's guard to work. The guard may have sent `first` with BEGIN. */
   guarded?<Result>(first: string, work: (tx: Tx, guard: Shortcut) => Promise<Result>): Promise<Result>
   /** Like `transaction`, with the same guarantees, for a transaction that another library opens. See `openedBy`. */
   adopt?<Result>(open: Open<Tx>, work: (tx: Tx) => Promise<Result>): Promise<Result>

@@ -24,7 +24,7 @@ export class Guard {
   /** How the transaction has ended, once Postgres has confirmed it. */
   outcome: string | undefined
   state: 'new' | 'open' | 'ended' = 'new'
-  /** A statement to send together with the library's next one, if that is BEGIN. */
+  /** A statement to append to the library's next statement, provided that statement is BEGIN. */
   first = ''
   /** The result of `first`, if it has been sent. */
   firstRows: Row[] | undefined

@@ -86,7 +86,7 @@ export function typeorm(dataSource: DataSource): Database<EntityManager, Executo
     confirmsCommit: true,
     query: (executor, sql, params) => (executor as EntityManager).query(sql, params),
     transaction: work => transaction(dataSource, work),
-    guarded: (_, work) => transaction(dataSource, work), // a subscriber may set a role after BEGIN, which `first` must see
+    guarded: (_, work) => transaction(dataSource, work), // `first` runs later, because a subscriber may set a role
     adopt: (open, work) => adopt(scopeOf(dataSource), open, work),
     bypassed: () => ('@transactional/data-source' in dataSource ? 'typeorm-transactional' : loadedImplicitLibrary()),
     async describeSource() {

@@ -1,4 +1,4 @@
-"""Claims about the shortcuts that save round trips and wake-ups."""
+"""Tests of the optimizations that save round trips and thread wake-ups."""
 
 import asyncio
 import json

@@ -24,11 +24,11 @@ ErrorHook = Callable[[BaseException, Job], object]
 RunMiddleware = Callable[[Job, Any], Scope]
 Send = Callable[[str], None]
 
-STARTED = '{"type":"started",'  # how the line begins that reports the start of a job
+STARTED = '{"type":"started",'  # the prefix of the line that reports the start of a job
 
 _BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
 _START = "SELECT pg_current_xact_id()::text || ' ' || current_setting('role')"
-# This is a statement of its own, because the handler's role may not be allowed to use the schema jetbox.
+# This is a separate statement, because the handler's role may not be allowed to use the schema jetbox.
 _RESTORE = "SELECT set_config('role', %s::text, true)"
 _CHECK = "jetbox.check_transaction(%s::text::xid8)"
 _ANSWER = f"SELECT jetbox.finish_job(%s::text::uuid, %s::text, {{result}})::text WHERE {_CHECK}"
@@ -106,7 +106,7 @@ class Attempt:
     def _start(self) -> None:
         if self.job.cancelled.is_set():
             raise Deferred("the job was stopped before it had started")
-        self._send(f'{STARTED}"call":{self._call_number},"xid":"{self._xid}"}}')  # xid matters if a child process dies
+        self._send(f'{STARTED}"call":{self._call_number},"xid":"{self._xid}"}}')  # xid is needed if a child dies
 
     async def _call(self, tx: Any) -> None:
         async with AsyncExitStack() as stack:
@@ -155,7 +155,7 @@ class Attempt:
         try:
             await self._in_transaction()
         except BaseException as error:
-            # This is outside the transaction block, because leaving it can raise too: Django tries to reconnect.
+            # Checked outside the transaction block, because leaving the block can also raise when Django reconnects.
             if not self._xid and not self.in_test and isinstance(error, Exception):
                 raise Deferred("the job got no connection") from error
             if not self._xid or self._intact or not await self._has_committed():
@@ -220,7 +220,7 @@ class Attempt:
         result = "jetbox.declined(%s::text::json)" if isinstance(self.result, Declined) else "%s::text::json"
         answer, params = _ANSWER.format(result=result), (self.job.id, self.definition.subject, self.encoded, self._xid)
         try:
-            # A result may contain sensitive data, so it stays out of the SQL text if the driver would keep it out.
+            # A result may contain sensitive data, so inline it only if the driver would inline it anyway.
             if script and (self.encoded == "null" or self._adapter._inlines_parameters()):
                 await script(f"{_RESTORE}; {answer}", role, *params)
             else:

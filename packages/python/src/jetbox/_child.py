@@ -1,7 +1,7 @@
 """The main function of a child process, which runs one job at a time. It speaks the protocol of docs/stdio.md.
 
 The child has two pipes to the worker, so that a quick job wakes as few threads as possible. The main thread reads jobs
-from the first pipe, and runs them itself. Another thread reads cancellations from the control pipe. The line "started"
+from the first pipe, and runs them itself. Another thread reads cancellations from the control pipe. The "started" line
 also goes through that pipe, because the worker needs it only if the job is slow or the child dies.
 """
 

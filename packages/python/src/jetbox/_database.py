@@ -82,15 +82,15 @@ class Adapter:
         """In a child process: call label_session for each connection before a job uses it."""
 
     def _scripted_transaction(self) -> Scope | None:
-        """Like transaction, but the caller must send BEGIN with _script. Returns None if _script is unavailable."""
+        """Like transaction, but the caller must send BEGIN with _script. Return None if _script is unavailable."""
         return None
 
     async def _script(self, tx: Any, sql: str, params: Params) -> list[str]:
-        """Like query, but sql may have several statements, and params become part of its text."""
+        """Like query, but sql may contain several statements, and params are inlined as literals."""
         raise NotImplementedError
 
     def _inlines_parameters(self) -> bool:
-        """Report whether the driver makes the parameters of every statement part of its text."""
+        """Report whether the driver inlines the parameters of every statement into the SQL text."""
         return False
 
     def _underlying(self, tx: Any) -> Any:

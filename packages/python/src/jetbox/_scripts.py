@@ -1,4 +1,4 @@
-"""Sends several statements in one round trip on a connection of psycopg 3.
+"""Sends several statements in one round trip on a psycopg 3 connection.
 
 A cursor cannot do that for the start of a transaction, because psycopg first sends a BEGIN of its own and waits for it.
 """
@@ -15,7 +15,7 @@ from ._database import Params
 
 
 def script(connection: Any, sql: str, params: Params) -> PQGen[list[str]]:
-    """Produce the only column of the last statement. Pass this to the connection's wait, while holding its lock."""
+    """Run sql, and return the last statement's only column. Pass this to connection.wait while holding its lock."""
     connection.pgconn.send_query(sql.encode() % tuple(Literal(param).as_bytes(connection) for param in params))
     result = (yield from generators.execute(connection.pgconn))[-1]  # Postgres skips the statements after an error
     encoding = connection.info.encoding

@@ -86,7 +86,7 @@ class Guard:
 
 
 def _poller(pipe: Connection) -> Callable[[float], object]:
-    """Return pipe.poll, or an equivalent that does not build a selector for each call, which slows short jobs down."""
+    """Return pipe.poll or a faster equivalent. pipe.poll builds a selector per call, which slows short jobs down."""
     if sys.platform != "linux":
         return pipe.poll
     poller = select.poll()
@@ -121,7 +121,7 @@ class Child:
             return self._process.exitcode is None
 
     def start(self, job: Mapping[str, Any]) -> None:
-        self.started()  # the line of the previous job may still be in the pipe
+        self.started()  # the previous job's "started" line may still be in the pipe
         self.jobs, self._started = self.jobs + 1, None
         _send(self._pipe, job)
 
@@ -129,7 +129,7 @@ class Child:
         _send(self._control, {"type": "cancel", "call": call})
 
     def started(self) -> str | None:
-        """Return the line "started" of the latest job, if the child has sent it. This also works after end."""
+        """Return the latest job's "started" line, if the child has sent it. This also works after end()."""
         with suppress(EOFError, OSError):  # receive reports that the child has died
             if not self._started and not self._control.closed and self._has_started(0):
                 self._started = self._control.recv_bytes().decode()

@@ -17,7 +17,10 @@ _PAUSE = 0.5  # seconds for which a job without a connection keeps its slot, so 
 
 
 class Threads:
-    """An unbounded thread pool; the daemon limits concurrency. If inline is True, start runs a synchronous job."""
+    """An unbounded thread pool; the daemon limits concurrency.
+
+    If inline is True, start() runs synchronous jobs in the calling thread instead.
+    """
 
     def __init__(
         self, handlers: Handlers, send: Send, loop: asyncio.AbstractEventLoop, *, inline: bool = False
@@ -26,7 +29,7 @@ class Threads:
         self._work: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._idle = threading.Semaphore(0)
         self._running: dict[int, Attempt] = {}
-        self._last_cancelled: int | None = None  # in a child process, a cancellation can overtake its job
+        self._last_cancelled: int | None = None  # in a child process, a cancellation can arrive before its job
         self._tasks: set[asyncio.Task[None]] = set()  # the loop has only weak references
 
     def start(self, line: Mapping[str, Any]) -> None:

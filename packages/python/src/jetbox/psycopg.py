@@ -75,7 +75,7 @@ def _check_can_commit(connection: Any) -> None:
 
 
 class _WithoutBegin:
-    """Makes a transaction block of psycopg leave BEGIN to its first statement."""
+    """Stops a psycopg transaction block from sending BEGIN, so that its first statement can include BEGIN."""
 
     def _get_enter_commands(self) -> Iterator[bytes]:
         return iter(())

@@ -54,7 +54,7 @@ class DjangoDatabase(Adapter):
 
     @contextmanager
     def _atomic(self) -> Iterator[None]:
-        with fresh_connections(), transaction.atomic(self.alias):  # Django leaves BEGIN to the first statement
+        with fresh_connections(), transaction.atomic(self.alias):  # BEGIN is not sent until the first statement
             yield
 
     def _scripted_transaction(self) -> Scope | None:
