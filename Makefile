@@ -24,9 +24,9 @@ RESULTS ?= bin/results
 gotest = GOGC=300 GORACE=atexit_sleep_ms=0 go tool gotestsum --format pkgname-and-test-fails --jsonfile $(RESULTS)/$(1).json
 # Test binaries link faster without debug information, which stack traces do not need. make lint runs go vet.
 TESTFLAGS := -count=1 -vet=off -ldflags='-s -w'
-# Linux can divide CPU time equally among sessions, and each Postgres backend is a session. Unless a test binary has a session of its
-# own, it splits one share with all the others, the linker and Chromium, and its tests can time out. With --pdeathsig, Ctrl-C still stops it.
-# Root also gives up the right to raise priorities, with which Chromium would starve the server that it is testing.
+# Linux can divide CPU time equally among sessions (autogroup scheduling), and each Postgres backend is a session. Without a session of its own,
+# a test binary splits one share with the other test binaries, the linker and Chromium, and its tests can time out. With --pdeathsig, Ctrl-C
+# still stops it. As root, the tests also drop CAP_SYS_NICE, because Chromium would raise its priority and starve the server under test.
 OWN_SESSION := setsid --fork --wait setpriv --pdeathsig KILL $(if $(filter 0,$(shell id -u)),--bounding-set -sys_nice)
 TESTFLAGS += $(shell $(OWN_SESSION) true 2>/dev/null && echo "-exec '$(OWN_SESSION)'")
 
@@ -53,7 +53,7 @@ test: ## run the quick tests against real servers (about three minutes on two co
 .PHONY: test-slow test-rest test-skipped test-internal test-race test-race-short test-systems test-model test-postgres
 test-slow: test-rest test-race test-systems test-model ## run all tests, with the race detector for the relay and the worker (35 to 50 minutes on two cores)
 
-# The two halves take about equally long. They run concurrently, because neither keeps two cores busy by itself.
+# test-skipped and test-internal take about the same time. They run concurrently, because neither keeps two cores busy by itself.
 test-rest: test
 	@$(MAKE) --no-print-directory -j 2 test-skipped test-internal
 

@@ -148,7 +148,7 @@ func (e *env) startReady(db *pgxpool.Pool, cfg inbox.WorkerConfig, handlers ...i
 }
 
 // eventuallySettled waits until the work queue is empty: every message was
-// acknowledged or terminated. The timeout restarts whenever the queue has halved, because a long one takes a while.
+// acknowledged or terminated. The timeout restarts whenever the queue has halved, because a long queue takes a while to drain.
 func (e *env) eventuallySettled() {
 	e.t.Helper()
 	for left := e.stored(); left > 0; {

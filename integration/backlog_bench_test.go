@@ -59,8 +59,8 @@ func TestBacklog_CostsLittle(t *testing.T) {
 	}
 }
 
-// measureBacklog stops once fast jobs have all finished. With slow jobs, it stops ten seconds after the other queue's job has run, or as
-// soon as a container with 512 MB would have been killed.
+// measureBacklog runs one round. With fast jobs, it stops once they have all finished. With slow jobs, it stops ten seconds after the
+// other queue's job has run, or as soon as the process uses more than 512 MB, at which point a container of that size would be killed.
 func measureBacklog(t *testing.T, binary, subject string, jobs int) map[string]float64 {
 	l := newDefaultPostgresLab(t)
 	l.binary, l.env = binary, []string{"GOMEMLIMIT=409MiB", "SHUTDOWN_TIMEOUT=2s"}

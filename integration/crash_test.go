@@ -119,7 +119,8 @@ func killBeforeReply(l *lab) {
 }
 
 const (
-	// recordingSQL counts the sessions that are blocked in recording a batch. The lock can also block the pruning of the ledger.
+	// recordingSQL counts the sessions that are blocked while recording a batch. It ignores other sessions, because the lock can also
+	// block the pruning of the ledger.
 	recordingSQL  = blockedSQL + ` AND application_name = 'jetbox relay ledger'`
 	lockLedgerSQL = `LOCK TABLE jetbox.relay_batch IN EXCLUSIVE MODE`
 	batchesSQL    = `SELECT count(*) FROM jetbox.relay_batch`

@@ -9,13 +9,13 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// roundTrips is how often a transactional job with one statement waits for Postgres, from BEGIN to COMMIT.
+// roundTrips is the number of round trips to Postgres that a transactional job with one statement makes, from BEGIN to COMMIT.
 type roundTrips struct {
 	withoutResult, withResult int
 	inlinesResult             bool // the library puts all parameters into the SQL text
 }
 
-// claims are for an application that has the jobs of packages_transactions_test.go.
+// claims returns a check of these numbers. The application must have the jobs of packages_transactions_test.go.
 func (want roundTrips) claims() claims {
 	return claims{"NeedsFewRoundTripsThroughPgBouncer": func(d *deployment) {
 		proxy := startFaultyProxy(d.t, testenv.StartPgBouncer(d.t, d.db.Config().ConnConfig, "transaction", 5).URL)

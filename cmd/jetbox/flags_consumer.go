@@ -164,7 +164,7 @@ func (p *consumerPlace) report(ctx context.Context, js jetstream.JetStream, away
 	return r
 }
 
-// complete adds what only Postgres knows: the pause of the consumer's queue, and its jobs that are waiting for room in the stream.
+// complete adds the facts that only Postgres has: whether the consumer's queue is paused, and the jobs that are waiting for room in the stream.
 func (r *brokerReport) complete(f holdups.Facts) {
 	r.Paused = r.Paused || f.HasPause(r.Stream, r.Consumer)
 	for _, c := range f.Consumers() {

@@ -55,7 +55,7 @@ func (v vars) environ() []string {
 	return list
 }
 
-// commandTimeout is how long a command may run, and a daemon may take to start. On a busy machine, a benchmark or the first start of
+// commandTimeout limits both a command's run time and a daemon's startup. On a busy machine, a benchmark or the first start of
 // a private Postgres takes over a minute.
 const commandTimeout = 5 * time.Minute
 

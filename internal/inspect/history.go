@@ -24,7 +24,7 @@ type OutboxRow struct {
 	Streams map[string]StreamState `json:"streams,omitempty" db:"-"`
 	Turn    bool                   `json:"turn,omitempty"` // the relay inserted this row when the message got its turn
 	Held    bool                   `json:"held,omitempty"` // the row was not published, because the message had to wait for its turn
-	// Reserved is true while the row is waiting in the outbox for room in its queue. The other fields describe it as published.
+	// Reserved is true while the row is waiting in the outbox for room in its queue. The other fields are set as if it had been published.
 	Reserved bool `json:"reserved,omitempty"`
 }
 

@@ -105,7 +105,8 @@ type reservedCount struct {
 	at   time.Time
 }
 
-// update counts the jobs at most every five seconds, and only while the consumer has a backlog.
+// update refreshes the count at most every five seconds while the consumer has messages pending in NATS. Otherwise it refreshes the
+// count on every call, until the count is zero.
 func (r *reservedCount) update(ctx context.Context, c *Connection, info *jetstream.ConsumerInfo) {
 	if info.NumPending == 0 && r.jobs == 0 || info.NumPending > 0 && time.Since(r.at) < 5*time.Second {
 		return

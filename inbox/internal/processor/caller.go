@@ -38,7 +38,7 @@ type Caller struct {
 	active     sync.Map      // the IDs of the messages that are between their check and their COMMIT
 }
 
-// NewCaller returns a Caller that commits early once n results are waiting, and starts no further calls once twice as many are. The
+// NewCaller returns a Caller that commits early once n results are waiting, and starts no further calls while 2n are waiting. The
 // batches of p's queue must contain a single message.
 func NewCaller(p *Processor, batches *queue.Queue, n int) *Caller {
 	p.Queue.UseWindows()

@@ -203,7 +203,7 @@ const describeSQL = `
 SELECT concat((SELECT s FROM jetbox.states(ARRAY[$1::uuid]) s), ARRAY (
 	SELECT error FROM jetbox.failed_attempt WHERE message_id = $1 UNION ALL SELECT reason FROM jetbox.dead_letter WHERE message_id = $1))`
 
-// betweenRounds separates the rounds of drive and settle. A round queries hundreds of messages, and would otherwise keep a core busy.
+// betweenRounds is the pause between the rounds of drive and settle. A round queries hundreds of messages, so polling faster would keep a core busy.
 const betweenRounds = time.Second
 
 // drive applies step to the first message of each cell, until it has succeeded for all of them. It gives up after a minute

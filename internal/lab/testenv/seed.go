@@ -15,11 +15,11 @@ import (
 	"github.com/jetboxhq/jetbox/internal/localenv"
 )
 
-// seededTemplate is the name of the template database in a seed.
+// seededTemplate is the name of the template database in the data that TEST_POSTGRES_SEED holds.
 const seededTemplate = "jetbox_template"
 
 // copySeed fills dir with the data of a stopped server that already has the template database, which is much cheaper than running
-// initdb and the migrations. The test binaries of one run share the directory seed, and the first one creates the data in it.
+// initdb and the migrations. The test binaries of one run share the seed directory, and the first binary creates the data in it.
 func copySeed(ctx context.Context, seed, dir string) (err error) {
 	lock := flock.New(filepath.Join(seed, "lock"))
 	if _, err := lock.TryLockContext(ctx, 50*time.Millisecond); err != nil {
@@ -40,7 +40,7 @@ func copySeed(ctx context.Context, seed, dir string) (err error) {
 	return nil
 }
 
-// createSeed creates the directory data only once its contents are complete.
+// createSeed builds the seed in a temporary directory and then renames it to data, so that an incomplete seed is never used.
 func createSeed(ctx context.Context, data string) error {
 	dir, err := os.MkdirTemp(filepath.Dir(data), "new")
 	if err != nil {
@@ -61,7 +61,7 @@ func createSeed(ctx context.Context, data string) error {
 	if err == nil { // removes the dead rows that the migrations leave, which every test would otherwise copy and prune
 		err = execute(ctx, cfg, "VACUUM FULL pg_proc, pg_class, pg_attribute, pg_type, pg_depend, pg_index, pg_constraint, pg_rewrite")
 	}
-	if err == nil { // a new session rewrites the cache of the catalog, which is copied with the template
+	if err == nil { // a new session rewrites the catalog cache file, which is copied with the template
 		err = execute(ctx, cfg, "SELECT")
 	}
 	if err := errors.Join(err, p.Stop()); err != nil {

@@ -2,8 +2,8 @@
 //
 // A test binary starts its servers on first use. It uses TEST_DATABASE_URL and TEST_NATS_URL if they are set, then
 // tries containers unless TEST_CONTAINERS is false, and finally an installed Postgres and an embedded NATS server. fsync is
-// off. If no Postgres is available, tests fail with installation instructions. TEST_POSTGRES_SEED names a directory, at
-// first empty, in which the test binaries of one run share the initial data of an installed Postgres.
+// off. If no Postgres is available, tests fail with installation instructions. TEST_POSTGRES_SEED names an initially
+// empty directory in which the test binaries of one run share the initial data of an installed Postgres.
 //
 // A package that uses it needs one line: func TestMain(m *testing.M) { testenv.Main(m) }.
 package testenv
