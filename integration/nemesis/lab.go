@@ -172,7 +172,7 @@ func (l *lab) addDaemons(ctx context.Context) error {
 			"DATABASE_URL=" + named(l.postgres.through(l.links[link(name, "postgres")]), name), "NATS_URL=" + l.brokers(d),
 			"HTTP_ADDR=" + addr, "LOG_FORMAT=json", "LOG_LEVEL=debug", "JETBOX_CONFIG=" + l.path("jetbox.yaml"),
 			"JETBOX_DATA_DIR=" + l.path(name), "SHUTDOWN_TIMEOUT=3s",
-			"PGOPTIONS=-c jetbox.test_queue_bound=20", // so that even a short backlog of jetbox up waits in the outbox
+			"PGOPTIONS=-c jetbox.test_queue_bound=200", // so that even a short backlog of jetbox up waits in the outbox
 		}
 		if command == "api" || command == "up" {
 			l.apis = append(l.apis, "http://"+addr)

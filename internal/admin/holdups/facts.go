@@ -95,7 +95,7 @@ type Stream struct {
 	Replicas   int
 	StandIn    bool             // whether this is an in-memory substitute for a stream whose files NATS may still have
 	Floor      int64            // the sequence number just before the stream's first message
-	BySubject  map[string]int64 // the number of messages per subject, including reserved jobs; only for a work queue with at most maxSubjects subjects
+	BySubject  map[string]int64 // the number of messages per subject, including reserved jobs; NATS is asked only about a work queue with at most maxSubjects subjects
 	Consumers  []Consumer
 	Refused    []Untaken // subjects whose messages stay in Postgres, because another program's stream does not accept them
 	Fix        string    // the change to jetbox.yaml that would fix Refused

@@ -56,7 +56,7 @@ func New() *Relay {
 			"Number of times that the relay rewound its ledger, for example after a Postgres failover or the deletion of a stream."),
 		Resent: counter("outbox_resent_messages_total", "Number of messages that were republished because they were missing from a consumer's inbox."),
 		pending: gauge("outbox_pending_messages",
-			"Number of committed messages that have not been published yet. It is an estimate above 100,000 and while a backlog is being read."),
+			"Number of committed messages that the relay has not read yet. It is an estimate above 100,000 and while a backlog is being read."),
 		oldest: gauge("outbox_oldest_pending_age_seconds", "Age of the oldest pending message, measured with the Postgres server's clock."),
 		Waiting: prometheus.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "outbox_waiting_messages",
