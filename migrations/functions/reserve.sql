@@ -25,9 +25,11 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.abandon_reserve() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 BEGIN
+	-- Otherwise jetbox status would take the emptied stream's position as proof that the reserved jobs have finished.
+	UPDATE jetbox.relay_batch b SET stream_seq = NULL FROM (SELECT stream, min(seq) AS seq FROM jetbox.reserve GROUP BY stream) v WHERE b.stream = v.stream AND b.seq >= v.seq;
 	WITH abandoned AS (DELETE FROM jetbox.reserve RETURNING stream)
 	INSERT INTO jetbox.relay_batch (stream, seq, epoch, generation, snap, prev_snap, pos_id, n, stream_created, stream_seq)
-	SELECT p.stream, p.seq + 1, NEW.epoch, p.generation, p.snap, p.prev_snap, p.pos_id, 0, 1, p.stream_seq
+	SELECT p.stream, p.seq + 1, NEW.epoch, p.generation, p.snap, p.prev_snap, p.pos_id, 0, 1, 0
 	FROM jetbox.relay_position p WHERE p.stream IN (TABLE abandoned);
 	RETURN NULL;
 END $$;
