@@ -20,9 +20,11 @@ WITH moved AS (DELETE FROM jetbox.reserve WHERE stream <> $1 AND subject ~ $2 RE
 INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type, resend, turn, created_at)
 SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, true, turn, created_at FROM jetbox.outbox
 WHERE EXISTS (TABLE job) AND id BETWEEN (SELECT min(id) FROM job) AND (SELECT max(id) FROM job) AND id IN (TABLE job) ORDER BY id`
-	// stateSQL returns whether the reserve has any entries, and the number of jobs at which a queue is full.
+	// stateSQL returns whether any stream has entries, whether this stream has unpublished jobs, and the number of jobs at which a queue is full.
 	// Only tests set jetbox.test_queue_bound.
-	stateSQL = `SELECT EXISTS (TABLE jetbox.reserve), coalesce(nullif(current_setting('jetbox.test_queue_bound', true), '')::int, 10000)`
+	stateSQL = `
+SELECT EXISTS (TABLE jetbox.reserve), EXISTS (SELECT FROM jetbox.reserve WHERE stream = $1 AND sent < n),
+	coalesce(nullif(current_setting('jetbox.test_queue_bound', true), '')::int, 10000)`
 )
 
 // Load returns the reserve of a stream. The caller must first check the stream for lost messages.
@@ -31,11 +33,12 @@ func Load(ctx context.Context, cfg Config) (*Reserve, error) {
 	r := &Reserve{
 		cfg: cfg, name: stream.Name, full: load{bytes: 16 << 20}, bounded: cfg.OwnBroker && keepsEveryJob(stream), queues: []*queue{all}, ahead: map[int64]bool{},
 	}
-	if err := cfg.DB.QueryRow(ctx, stateSQL).Scan(&all.behind, &r.full.jobs); err != nil {
+	var inUse bool
+	if err := cfg.DB.QueryRow(ctx, stateSQL, r.name).Scan(&inUse, &all.behind, &r.full.jobs); err != nil {
 		return nil, fmt.Errorf("check for reserved jobs: %w", err)
 	}
 	r.unmeasured = r.full // so that the queues are measured before the first job is admitted
-	if !all.behind {
+	if !inUse {
 		return r, nil
 	}
 	if err := database.Exec(ctx, cfg.DB, "remove the reserved jobs of lost streams", lostSQL); err != nil {
