@@ -49,3 +49,8 @@ func Narrow(c jetstream.ConsumerConfig) (found complaints) {
 			"the stream's messages again", c.InactiveThreshold)
 	return found
 }
+
+// MayEvict reports whether a stream's limits on the number or size of its messages may remove old messages to make room for new ones.
+func MayEvict(c jetstream.StreamConfig) bool {
+	return c.MaxMsgsPerSubject > 0 || c.Discard == jetstream.DiscardOld && (c.MaxMsgs > 0 || c.MaxBytes > 0)
+}

@@ -34,6 +34,5 @@ func (c *Connection) holdsPurged(ctx context.Context, info *jetstream.ConsumerIn
 
 // mayHaveDiscarded reports whether a stream's own limits could have removed a message of the given age.
 func mayHaveDiscarded(s jetstream.StreamConfig, age time.Duration) bool {
-	return s.MaxAge > 0 && age > s.MaxAge-time.Second || s.MaxMsgsPerSubject > 0 ||
-		s.Discard == jetstream.DiscardOld && (s.MaxMsgs > 0 || s.MaxBytes > 0)
+	return s.MaxAge > 0 && age > s.MaxAge-time.Second || streams.MayEvict(s)
 }

@@ -54,10 +54,12 @@ func (l Losses) Check(ctx context.Context, db database.DB, name string, generati
 	has := records.State{Created: streams.Incarnation(info), LastSeq: info.State.LastSeq}
 	recreated := !streams.IsOf(info, newest.Created)
 	reason := "the stream had lost messages"
-	target, err := intact(ctx, db, info, has)
+	var target int64
 	embedded := l.OwnBroker && info.Config.Retention == jetstream.WorkQueuePolicy
 	if embedded { // no batch is known to be intact, because its reserved jobs may have been published long after it
 		target, err = l.takeOver(ctx, db, name)
+	} else {
+		target, err = intact(ctx, db, info, has)
 	}
 	if embedded && recreated {
 		reason = movedHere

@@ -7,6 +7,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
 const (
@@ -50,6 +51,5 @@ func Load(ctx context.Context, cfg Config) (*Reserve, error) {
 // keepsEveryJob reports whether a stream is a work queue that never drops a job. Other streams must receive every job,
 // because NATS can only expire or discard the jobs that it holds.
 func keepsEveryJob(c jetstream.StreamConfig) bool {
-	discards := c.MaxMsgsPerSubject > 0 || c.Discard == jetstream.DiscardOld && (c.MaxMsgs > 0 || c.MaxBytes > 0)
-	return c.Retention == jetstream.WorkQueuePolicy && c.MaxAge == 0 && !discards
+	return c.Retention == jetstream.WorkQueuePolicy && c.MaxAge == 0 && !streams.MayEvict(c)
 }
