@@ -60,10 +60,12 @@ func (c deadListCommand) Run(ctx context.Context, w console) error {
 			if err != nil {
 				return err
 			}
-			return show(c.outputFlags, w, "ID\tCONSUMER\tSUBJECT\tFAILED\tATTEMPTS\tREASON\tRESPONSE\tPAYLOAD", list, func(l deadletter.Summary) string {
+			err = show(c.outputFlags, w, "ID\tCONSUMER\tSUBJECT\tFAILED\tATTEMPTS\tREASON\tRESPONSE\tPAYLOAD", list, func(l deadletter.Summary) string {
 				return fmt.Sprintf("%s\t%s\t%s\t%s\t%d\t%s\t%s\t%s", l.MessageID, l.Consumer, l.Subject, clock(&l.DiedAt), l.Attempts, harmless(l.Reason), harmless(l.Response),
 					harmless(l.Preview))
 			})
+			warnAtLimit(w, "dead letters", len(list), c.Limit)
+			return err
 		}
 		groups, err := deadletter.Groups(ctx, conn, f, 0)
 		if err != nil {

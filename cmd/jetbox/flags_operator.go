@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/jetboxhq/jetbox/cmd/internal/config"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/migrations"
 )
@@ -62,6 +63,13 @@ func show[T any](f outputFlags, w console, header string, rows []T, line func(T)
 	table := tabwriter.NewWriter(w.stdout, 0, 0, 2, ' ', 0)
 	writeRows(table, header, rows, line)
 	return table.Flush()
+}
+
+// warnAtLimit tells the user that a listing of n entries may be incomplete, if n has reached the value of --limit.
+func warnAtLimit(w console, entries string, n int, limit config.Count) {
+	if n == int(limit) {
+		_, _ = fmt.Fprintf(w.stderr, "the list of %s stops at %d, and there may be more. To see them, repeat the command with a higher --limit\n", entries, limit)
+	}
 }
 
 func writeRows[T any](table *tabwriter.Writer, header string, rows []T, line func(T) string) {

@@ -126,6 +126,30 @@ func TestDead_RedrivesWhatComesAfterManyRefusals(t *testing.T) {
 	}
 }
 
+func TestListings_SayWhenTheyStopAtTheirLimit(t *testing.T) {
+	t.Parallel()
+	i := install(t, "")
+	execute(t, i.db, `
+		SELECT jetbox.every('report-' || n, '0 3 * * *', 'jobs.periodic', '{}'), jetbox.schedule('jobs.later', '{}', now() + interval '1 hour')
+		FROM generate_series(1, 101) n;
+		INSERT INTO jetbox.dead_letter (message_id, consumer, subject, payload, reason)
+		SELECT jetbox.uuidv7(), 'worker', 'jobs.dead', '1', 'broken' FROM generate_series(1, 101)`)
+	for entries, command := range map[string]string{
+		"schedules":      "schedule list --json --subject jobs.periodic",
+		"scheduled jobs": "schedule list --json --subject jobs.later",
+		"dead letters":   "dead list --json --each",
+	} {
+		code, stdout, stderr := invoke(t, i.with(nil), strings.Fields(command)...)
+		if lines := strings.Count(stdout, "\n"); code != exitOK || lines != 100 || !strings.Contains(stderr, entries+" stops at 100") {
+			t.Errorf("%s = %d, %d lines, %q, want 100 lines and a warning", command, code, lines, stderr)
+		}
+		code, stdout, stderr = invoke(t, i.with(nil), strings.Fields(command+" --limit 200")...)
+		if lines := strings.Count(stdout, "\n"); code != exitOK || lines != 101 || stderr != "" {
+			t.Errorf("%s --limit 200 = %d, %d lines, %q, want 101 lines and no warning", command, code, lines, stderr)
+		}
+	}
+}
+
 func TestSchedule_ListsAndCancels(t *testing.T) {
 	t.Parallel()
 	i := install(t, "")

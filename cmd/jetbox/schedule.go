@@ -50,7 +50,10 @@ func (c scheduleListCommand) Run(ctx context.Context, w console) error {
 		for _, s := range later {
 			list = append(list, s)
 		}
-		return show(c.outputFlags, w, "NEXT RUN\tNAME OR ID\tSUBJECT\tSCHEDULE\tLAST RUN\tSTATE", list, scheduleLine)
+		err = show(c.outputFlags, w, "NEXT RUN\tNAME OR ID\tSUBJECT\tSCHEDULE\tLAST RUN\tSTATE", list, scheduleLine)
+		warnAtLimit(w, "schedules", len(repeating), c.Limit)
+		warnAtLimit(w, "scheduled jobs", len(later), c.Limit)
+		return err
 	})
 }
 
