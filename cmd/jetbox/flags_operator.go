@@ -65,10 +65,10 @@ func show[T any](f outputFlags, w console, header string, rows []T, line func(T)
 	return table.Flush()
 }
 
-// warnAtLimit tells the user that a listing of n entries may be incomplete, if n has reached the value of --limit.
+// warnAtLimit warns that a listing may be incomplete when its length, n, has reached --limit.
 func warnAtLimit(w console, entries string, n int, limit config.Count) {
 	if n == int(limit) {
-		_, _ = fmt.Fprintf(w.stderr, "the list of %s stops at %d, and there may be more. To see them, repeat the command with a higher --limit\n", entries, limit)
+		_, _ = fmt.Fprintf(w.stderr, "the list of %s reached the limit of %d and may be incomplete. To see more, run the command again with a higher --limit\n", entries, limit)
 	}
 }
 

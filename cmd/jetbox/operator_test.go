@@ -140,7 +140,7 @@ func TestListings_SayWhenTheyStopAtTheirLimit(t *testing.T) {
 		"dead letters":   "dead list --json --each",
 	} {
 		code, stdout, stderr := invoke(t, i.with(nil), strings.Fields(command)...)
-		if lines := strings.Count(stdout, "\n"); code != exitOK || lines != 100 || !strings.Contains(stderr, entries+" stops at 100") {
+		if lines := strings.Count(stdout, "\n"); code != exitOK || lines != 100 || !strings.Contains(stderr, entries+" reached the limit of 100") {
 			t.Errorf("%s = %d, %d lines, %q, want 100 lines and a warning", command, code, lines, stderr)
 		}
 		code, stdout, stderr = invoke(t, i.with(nil), strings.Fields(command+" --limit 200")...)
