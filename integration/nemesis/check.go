@@ -135,7 +135,9 @@ var invariants = []invariant{
 			SELECT count(d.message_id) AS dead FROM unnest(b.members) k LEFT JOIN (SELECT DISTINCT message_id FROM jetbox.dead_letter) d ON d.message_id = k) m
 		WHERE (l.numbers->>'total')::int <> cardinality(b.members) OR (l.numbers->>'dead')::int <> m.dead
 			OR (l.numbers->>'done')::int + coalesce((l.numbers->>'expired')::int, 0) <> cardinality(b.members) - m.dead`},
-	{"messages that are still waiting for their turn", `SELECT count(*) FROM jetbox.waiting`},
+	// A job keeps its turn until it is answered, and the producers never answer a job whose transaction Postgres has lost.
+	{"messages that are still waiting for their turn", `SELECT count(*) FROM jetbox.waiting
+		WHERE message_id NOT IN (SELECT message_id FROM jetbox.awaited EXCEPT SELECT id FROM nemesis.truth)`},
 	{"rules created in SQL that a rollback of jetbox.yaml removed", `SELECT 1 - count(*) FROM jetbox.subject
 		WHERE pattern = 'jobs.ordered' AND ordered AND NOT skip_dead`},
 	{"effects of messages that should have none", `SELECT count(*) FROM nemesis.effect e JOIN nemesis.truth t USING (id)
