@@ -123,6 +123,6 @@ func TestPythonPackage_RunsOnPython314(t *testing.T) {
 	}
 	p := installPythonPackage(t)
 	check(t, "django", p.django(interpreter, "--processes", "2"), adapterClaims, claims{"EvaluatesAnnotationsLazily": func(d *deployment) {
-		mustExecute(d.t, p.dir, d.env, interpreter, "-m", "unittest", "lazy_annotations", "test_calls", "test_types")
+		runSuite(d.t, p.dir, d.env, interpreter, "-m", "unittest", "lazy_annotations", "test_calls", "test_types")
 	}})
 }

@@ -66,6 +66,7 @@ func TestNodePackage(t *testing.T) {
 			d.inNodeProject(dir, `cp "$1"/dist/*.cjs . && echo {} >package.json && node_modules/.bin/jest`)
 		},
 		"RunsTheProgramsOfTheLastRelease": func(d *deployment) { d.runsTheReleasedNodePrograms(dir) },
+		"MatchesANewRecordOfItsAPI":       func(d *deployment) { d.matchesANewRecordOfTheNodeAPI(dir) },
 	}
 	files, err := filepath.Glob(dir + "/dist/*.test.js")
 	if err != nil || len(files) == 0 {
@@ -73,7 +74,7 @@ func TestNodePackage(t *testing.T) {
 	}
 	for _, file := range files {
 		programs[filepath.Base(file)] = func(d *deployment) {
-			mustExecute(d.t, d.dir, d.env, "node", "--test", "--test-timeout=300000", "--test-reporter=spec", file)
+			runSuite(d.t, d.dir, d.env, "node", "--test", "--test-timeout=300000", "--test-reporter=spec", file)
 		}
 	}
 	check(t, "programs", application{}, programs)
@@ -97,6 +98,19 @@ func (d *deployment) runsTheReleasedNodePrograms(dir string) {
 	worker := d.replica("worker", "node", d.dir+"/worker.js")
 	testenv.Eventually(d.t, "the receipt", func() bool { return d.logged(worker, "sending a receipt to ada@example.com") == 1 })
 	d.await("1", `SELECT sum(paid) FROM orders`)
+}
+
+// matchesANewRecordOfTheNodeAPI records the API as make record does. If the record did not compile, it would block the next release.
+func (d *deployment) matchesANewRecordOfTheNodeAPI(dir string) {
+	needPython(d.t)
+	d.env = append(d.env, "MODULE="+module(d.t))
+	d.inNodeProject(dir, `echo '{"type": "module"}' >package.json
+		mkdir integration packages
+		cp -R "$MODULE/integration/released" integration
+		ln -s "$MODULE/packages/python" packages/python
+		ln -s "$1/.." packages/node
+		integration/released/packages next
+		"$1/../node_modules/.bin/tsc" --noEmit --strict --module nodenext --skipLibCheck --types node integration/released/node/next.ts`)
 }
 
 func (d *deployment) abandonsAHungNodeJobAtTheSecondCtrlC() {

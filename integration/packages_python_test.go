@@ -89,7 +89,7 @@ func TestPythonPackage(t *testing.T) {
 	check(t, "psycopg", p.application("shop.py", "psycopg"), adapterClaims, packageClaims, claims{
 		"ReactsToSignals": (*deployment).reactsToSignals,
 		"PassesItsUnitTests": func(d *deployment) {
-			mustExecute(d.t, p.dir, d.env, python, "-m", "unittest", "discover", "-p", "test_*.py")
+			runSuite(d.t, p.dir, d.env, python, "-m", "unittest", "discover", "-p", "test_*.py")
 		},
 		"HasAllThatWasReleased": (*deployment).hasTheReleasedPythonAPI,
 	})
@@ -130,13 +130,14 @@ func (d *deployment) hasTheReleasedPythonAPI() {
 }
 
 func (d *deployment) implementsDjangoTasks() {
-	run := func(env []string, args ...string) string {
-		return mustExecute(d.t, d.dir, append(env, d.env...), append([]string{d.app.work[0], "-m"}, args...)...)
+	run := func(args ...string) string {
+		return mustExecute(d.t, d.dir, d.env, append([]string{d.app.work[0], "-m"}, args...)...)
 	}
-	run([]string{"DIRECT_URL=" + d.url, "WITHOUT_MIGRATIONS=1"}, "django", "test", "--noinput", "djangoshop") // the README's tests have migrations
+	env := append([]string{"DIRECT_URL=" + d.url, "WITHOUT_MIGRATIONS=1"}, d.env...) // the README's tests have migrations
+	runSuite(d.t, d.dir, env, d.app.work[0], "-m", "django", "test", "--noinput", "djangoshop")
 	worker := d.replica("worker")
-	run(nil, "djangoshop.results")
-	if out := run(nil, "django", "jetbox", "dead", "list", "--json"); !strings.Contains(out, "OutOfStock") {
+	run("djangoshop.results")
+	if out := run("django", "jetbox", "dead", "list", "--json"); !strings.Contains(out, "OutOfStock") {
 		d.t.Errorf("manage.py jetbox dead list lacks the failed task:\n%s", out)
 	}
 	if n := d.logged(worker, `raise OutOfStock("nothing is left")`); n != 2 {
