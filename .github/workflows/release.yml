@@ -23,6 +23,17 @@ jobs:
         with:
           fetch-depth: 0 # the go command makes the version from the tags
           persist-credentials: false
+      - name: check that the release has been recorded, and that the secrets for publishing are set
+        run: |
+          if [ ! -e "integration/released/$GITHUB_REF_NAME.sql.gz" ]; then
+            echo "$GITHUB_REF_NAME has not been recorded: run make record for the next version, as described in CONTRIBUTING.md" >&2
+            exit 1
+          elif [ "$HAS_TOKENS" != true ]; then
+            echo "a secret is missing: set NPM_TOKEN and PYPI_TOKEN in the repository's settings, and re-run the failed jobs" >&2
+            exit 1
+          fi
+        env:
+          HAS_TOKENS: ${{ secrets.NPM_TOKEN != '' && secrets.PYPI_TOKEN != '' }}
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
         with:
           go-version-file: go.mod
@@ -65,9 +76,10 @@ jobs:
           username: ${{ github.actor }}
           password: ${{ github.token }}
       - run: IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}:$GITHUB_REF_NAME" docker buildx bake --file deploy/images.hcl --push
-      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes "$NOTES" dist/jetbox-* dist/checksums.txt
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --prerelease="$PRERELEASE" --notes "$NOTES" dist/jetbox-* dist/checksums.txt
         env:
           GH_TOKEN: ${{ github.token }}
+          PRERELEASE: ${{ contains(github.ref_name, '-') }}
           NOTES: "[What has changed](${{ github.server_url }}/${{ github.repository }}/blob/${{ github.ref_name }}/CHANGELOG.md)"
 
   packages:
