@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -27,6 +28,7 @@ var applicationSQL = []string{
 	`SELECT jetbox.enqueue('jobs.a', '1', unique_key => $1::text)`,
 	`SELECT jetbox.after(ARRAY[jetbox.enqueue('jobs.a', '1', key => $1::text)], 'jobs.b')`,
 	`SELECT jetbox.enqueue_many(json_build_array(json_build_object('subject', 'jobs.a', 'payload_text', '1', 'key', $1::text)))`,
+	`SELECT jetbox.once_id('jobs.a', $1::text)`,
 	`SELECT jetbox.cancel(jetbox.enqueue('jobs.a', '1', key => $1::text))`,
 	`SELECT jetbox.job(jetbox.enqueue('jobs.a', '1', key => $1::text))`,
 	`SELECT jetbox.schedule('jobs.a', '1', now() + '1 hour', $1::text)`,
@@ -53,7 +55,7 @@ func TestUpgrade_ApplicationCallsEveryPublicFunction(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, m := range regexp.MustCompile(`(?m)^(\w+)\(`).FindAllStringSubmatch(string(surface), -1) {
+	for _, m := range regexp.MustCompile(`(?m)^(?:\+ )?(\w+)\(`).FindAllStringSubmatch(string(surface), -1) {
 		// maintain_inbox is for administrators. It takes table locks by itself.
 		if m[1] != "maintain_inbox" && !strings.Contains(strings.Join(applicationSQL, "\n"), "jetbox."+m[1]+"(") {
 			t.Errorf("add a call of jetbox.%s to applicationSQL", m[1])
@@ -100,11 +102,15 @@ func runApplication(ctx context.Context, db *pgx.ConnConfig, committed *atomic.I
 		return err
 	}
 	defer conn.Close(work)
+	statements, err := availableStatements(work, conn)
+	if err != nil {
+		return err
+	}
 	for wait.Sleep(ctx, rand.N(200*time.Millisecond)) {
 		err := pgx.BeginTxFunc(work, conn, pgx.TxOptions{IsoLevel: pgx.ReadCommitted}, func(tx pgx.Tx) error {
-			for _, i := range rand.Perm(len(applicationSQL))[:4] {
-				if _, err := tx.Exec(work, applicationSQL[i], uuid.Must(uuid.NewV7()).String()); err != nil {
-					return fmt.Errorf("%s: %w", applicationSQL[i], err)
+			for _, i := range rand.Perm(len(statements))[:4] {
+				if _, err := tx.Exec(work, statements[i], uuid.Must(uuid.NewV7()).String()); err != nil {
+					return fmt.Errorf("%s: %w", statements[i], err)
 				}
 				time.Sleep(rand.N(10 * time.Millisecond)) // simulates the application's own work
 			}
@@ -116,6 +122,19 @@ func runApplication(ctx context.Context, db *pgx.ConnConfig, committed *atomic.I
 		committed.Add(1)
 	}
 	return nil
+}
+
+// availableStatements returns applicationSQL without the statements that call a function that is newer than the database's schema.
+func availableStatements(ctx context.Context, conn *pgx.Conn) ([]string, error) {
+	const callsSQL = `SELECT array_agg('jetbox.' || proname || '(') FROM pg_proc WHERE pronamespace = 'jetbox'::regnamespace`
+	var available []string
+	if err := conn.QueryRow(ctx, callsSQL).Scan(&available); err != nil {
+		return nil, err
+	}
+	calls := regexp.MustCompile(`jetbox\.\w+\(`)
+	return slices.DeleteFunc(slices.Clone(applicationSQL), func(sql string) bool {
+		return slices.ContainsFunc(calls.FindAllString(sql, -1), func(call string) bool { return !slices.Contains(available, call) })
+	}), nil
 }
 
 // migrateWith upgrades db with migrations.Up, or with the SQL script.
