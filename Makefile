@@ -47,11 +47,11 @@ MODULES = $(patsubst %/go.mod,%,$(wildcard */go.mod */*/go.mod))
 # $(call skipped,Test) lists the tests that the runs with -short skipped, fully or partly. $(call skipped,Package) lists their packages.
 skipped = $(shell grep -h '"Action":"skip".*"Test"' $(RESULTS)/*-short.json | sed -E 's/.*"$(1)":"([^"]*).*/\1/; /^Test/s,/.*,,' | sort -u)
 
-test: ## run the quick tests against real servers (about three minutes on two cores)
+test: ## run the quick tests against real servers (two to four minutes on two cores)
 	@$(call gotest,quick-short) --hide-summary=skipped --packages="$(filter-out $(SLOW),$(ALL))" -- $(TESTFLAGS) -short -timeout 15m -p 3 -parallel 4
 
 .PHONY: test-slow test-rest test-skipped test-internal test-race test-race-short test-systems test-model test-postgres
-test-slow: test-rest test-race test-systems test-model ## run all tests, with the race detector for the relay and the worker (35 to 50 minutes on two cores)
+test-slow: test-rest test-race test-systems test-model ## run all tests, with the race detector for the relay and the worker (30 to 50 minutes on two cores)
 
 # test-skipped and test-internal take about the same time. They run concurrently, because neither keeps two cores busy by itself.
 test-rest: test
