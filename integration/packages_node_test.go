@@ -100,7 +100,8 @@ func (d *deployment) runsTheReleasedNodePrograms(dir string) {
 	d.await("1", `SELECT sum(paid) FROM orders`)
 }
 
-// matchesANewRecordOfTheNodeAPI records the API as make record does. If the record did not compile, it would block the next release.
+// matchesANewRecordOfTheNodeAPI records the API as "make record" does, and checks that the generated file compiles.
+// A compile error would block the next release.
 func (d *deployment) matchesANewRecordOfTheNodeAPI(dir string) {
 	needPython(d.t)
 	d.env = append(d.env, "MODULE="+module(d.t))

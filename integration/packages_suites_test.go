@@ -10,7 +10,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// skippedTests matches the summary of unittest or node --test if a test did not run, or was allowed to fail.
+// skippedTests matches the summary that unittest or node --test prints when a test did not run, or was allowed to fail.
 var skippedTests = regexp.MustCompile(`(?m)^(OK \(|ℹ (skipped|todo) [1-9])`)
 
 // runSuite runs tests that are written in TypeScript or Python. It fails if any of them is skipped, because go test would not report that.

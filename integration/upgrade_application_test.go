@@ -124,7 +124,7 @@ func runApplication(ctx context.Context, db *pgx.ConnConfig, committed *atomic.I
 	return nil
 }
 
-// availableStatements returns applicationSQL without the statements that call a function that is newer than the database's schema.
+// availableStatements returns the statements in applicationSQL, except those that call a function the database's schema does not have yet.
 func availableStatements(ctx context.Context, conn *pgx.Conn) ([]string, error) {
 	const callsSQL = `SELECT array_agg('jetbox.' || proname || '(') FROM pg_proc WHERE pronamespace = 'jetbox'::regnamespace`
 	var available []string
