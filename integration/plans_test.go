@@ -52,7 +52,9 @@ func TestPlans_ReadNoMoreAfterTheEmptyTablesWereVacuumed(t *testing.T) {
 	} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			l := newLab(t)
+			// This test needs its own server: an open transaction in any other database keeps dead rows in the indexes, and can quadruple the reads.
+			_, db := testenv.MovingPostgres(t)
+			l := newLabOn(t, db, testenv.NATSURL(t))
 			l.exec(failOnceSQL)
 			l.exec(freezeStatisticsSQL)
 			subject := l.prefix + "." + kind
