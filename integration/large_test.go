@@ -1,6 +1,12 @@
 package integration_test
 
 import (
+	"io"
+	"net/http"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
@@ -59,4 +65,52 @@ worker: {stream: ` + l.stream + `, consumer: w, ack_wait: 2s, max_attempts: 1, h
 	if n := l.count(`SELECT count(*) FROM app.size`); n != 4 {
 		t.Errorf("%d effects, want 4", n)
 	}
+}
+
+// The manifest in deploy/kubernetes limits the pod's memory, and Kubernetes kills a pod that exceeds the limit.
+// This test does not run in parallel, because Postgres needs up to 20 seconds of CPU time to validate the second payload,
+// and the API gives up after a minute.
+func TestAPI_TakesLargeJobsWithinTheMemoryOfItsPod(t *testing.T) {
+	limit := podMegabytes(t, "../deploy/kubernetes/api.yaml")
+	l := newLab(t)
+	api := l.start("api", "api", testenv.NATSURL(t))
+	base := l.address(api)
+	for _, payload := range []string{
+		`"` + strings.Repeat("x", 63<<20) + `"`,
+		`[` + strings.Repeat(`{"a": 1},`, 7<<20) + `0]`,
+	} {
+		res, err := http.Post(base+"/jobs", "application/json", strings.NewReader(`{"subject": "`+l.prefix+`.x", "payload": `+payload+`}`))
+		if err != nil {
+			t.Fatal(err)
+		}
+		body, err := io.ReadAll(res.Body)
+		res.Body.Close()
+		if err != nil || res.StatusCode != http.StatusAccepted {
+			t.Fatalf("POST = %d %s %v", res.StatusCode, body, err)
+		}
+	}
+	if _, err := os.Stat("/proc/self/status"); err != nil {
+		t.Skip("this system does not report the peak memory of a process:", err)
+	}
+	if peak := peakMegabytes(t, api); peak > limit {
+		t.Errorf("the API used %.0f MiB, but its pod is limited to %.0f", peak, limit)
+	}
+}
+
+// podMegabytes returns the memory limit in a Kubernetes manifest.
+func podMegabytes(t *testing.T, path string) float64 {
+	t.Helper()
+	manifest, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	match := regexp.MustCompile(`limits: \{memory: (\d+)Mi\}`).FindSubmatch(manifest)
+	if match == nil {
+		t.Fatalf("%s has no memory limit in Mi", path)
+	}
+	limit, err := strconv.ParseFloat(string(match[1]), 64)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return limit
 }

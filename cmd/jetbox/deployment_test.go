@@ -2,12 +2,7 @@ package main
 
 import (
 	"net/http"
-	"os"
-	"os/exec"
-	"regexp"
-	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -48,56 +43,4 @@ func TestAPI_AnswersAllWhoWaitWhenItStops(t *testing.T) {
 	if took := time.Since(begin); took > 4*time.Second {
 		t.Errorf("the API needed %s to stop", took)
 	}
-}
-
-// The manifest in deploy/kubernetes limits the pod's memory, and Kubernetes kills a pod that exceeds the limit.
-func TestAPI_TakesLargeJobsWithinTheMemoryOfItsPod(t *testing.T) {
-	testenv.Slow(t)
-	t.Parallel()
-	manifest, err := os.ReadFile("../../deploy/kubernetes/api.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	limit := regexp.MustCompile(`limits: \{memory: (\d+)Mi\}`).FindSubmatch(manifest)
-	if limit == nil {
-		t.Fatal("deploy/kubernetes/api.yaml has no limit in Mi")
-	}
-	i := install(t, "")
-	addr := strings.TrimPrefix(freeAddress(t), "http://")
-	api := exec.Command(os.Args[0], "api")
-	api.Env = i.with(vars{"JETBOX_IS_THIS_TEST": "1", "HTTP_ADDR": addr}).environ()
-	if err := api.Start(); err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = api.Process.Signal(syscall.SIGTERM); _ = api.Wait() }()
-	testenv.Eventually(t, "readiness", func() bool {
-		code, _, _, err := request("GET", "http://"+addr+"/readyz", "")
-		return err == nil && code == http.StatusOK
-	})
-	for _, payload := range []string{
-		`"` + strings.Repeat("x", 63<<20) + `"`,
-		`[` + strings.Repeat(`{"a": 1},`, 7<<20) + `0]`,
-	} {
-		code, _, body, err := request("POST", "http://"+addr+"/jobs", `{"subject": "`+i.prefix+`.a", "payload": `+payload+`}`)
-		if err != nil || code != http.StatusAccepted {
-			t.Fatalf("POST = %d %s %v", code, body, err)
-		}
-	}
-	status, err := os.ReadFile("/proc/" + strconv.Itoa(api.Process.Pid) + "/status")
-	if err != nil {
-		t.Skip("this system does not say how much memory a process has taken:", err)
-	}
-	peak := regexp.MustCompile(`VmHWM:\s+(\d+) kB`).FindSubmatch(status)
-	if kB, limit := atoi(t, peak[1]), atoi(t, limit[1]); kB/1024 > limit {
-		t.Errorf("the API took %d MiB, and its pod has %d", kB/1024, limit)
-	}
-}
-
-func atoi(t *testing.T, text []byte) int {
-	t.Helper()
-	n, err := strconv.Atoi(string(text))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return n
 }
