@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/chromedp/chromedp"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 // axeScript runs axe-core, whose rules include WCAG 2.2, on the page and on each kind of dialog. It returns the violations.
@@ -33,16 +35,21 @@ func accessible(t *testing.T, i *installation, b *browser) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	views := []struct {
+		scheme string
+		width  int64
+	}{{"light", 1280}, {"dark", 390}, {"light", 390}, {"dark", 1280}}
+	if testenv.Reduced() {
+		views = views[:2] // still covers both color schemes and both widths
+	}
 	look := func(path string) {
 		b.visit(i.url + path)
 		run(b, chromedp.Evaluate[bool](string(axe)+"; true"))
-		for _, scheme := range []string{"light", "dark"} {
-			b.prefer(scheme)
-			for _, width := range []int64{1280, 390} {
-				run(b, chromedp.EmulateViewport(width, 844))
-				if broken := eval[[]string](b, axeScript); len(broken) > 0 {
-					t.Errorf("%s, %s, %d pixels wide, breaks rules:\n%s", path, scheme, width, strings.Join(broken, "\n"))
-				}
+		for _, view := range views {
+			b.prefer(view.scheme)
+			run(b, chromedp.EmulateViewport(view.width, 844))
+			if broken := eval[[]string](b, axeScript); len(broken) > 0 {
+				t.Errorf("%s, %s, %d pixels wide, breaks rules:\n%s", path, view.scheme, view.width, strings.Join(broken, "\n"))
 			}
 		}
 	}

@@ -60,6 +60,9 @@ func Slow(t testing.TB) {
 	}
 }
 
+// Reduced reports whether TEST_REDUCED is true. Expensive tests then use less data or fewer variants, but keep all their assertions.
+func Reduced() bool { return os.Getenv("TEST_REDUCED") == "true" }
+
 // Backlog returns how many messages to enqueue so that a test can interrupt the relay before the backlog is drained. It returns n,
 // or 40% of n under the race detector, which makes the relay and NATS several times slower.
 func Backlog(n int) int {
