@@ -71,10 +71,15 @@ func TestEndings_LetAllGoOnThatWaitsForThem(t *testing.T) {
 	}
 }
 
-// cells builds all combinations, and records their subject rules.
+// cells builds all combinations, and records their subject rules. A reduced run takes a third of them, spread evenly over the
+// ways and the waiters.
 func (l *lab) cells() (cells []*cell) {
-	for way := range ways {
-		for name, w := range waiters {
+	for row, way := range slices.Sorted(maps.Keys(ways)) {
+		for column, name := range slices.Sorted(maps.Keys(waiters)) {
+			if testenv.Reduced() && (row+column)%3 != 0 {
+				continue
+			}
+			w := waiters[name]
 			c := &cell{way: way, waiter: name, subject: l.subject(way, name)}
 			if w.repeats && slices.Contains([]string{"merged", "outdated"}, way) || (w.repeats || w.unique) && ways[way].expiresIn != 0 ||
 				w.services && slices.Contains([]string{"expired", "untaken", "claimed", "failed", "retried in a named queue"}, way) {
