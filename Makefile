@@ -54,15 +54,16 @@ test: ## run the quick tests against real servers (two to four minutes on two co
 test-slow: test-rest test-race test-systems test-model ## run all tests, with the race detector for the relay and the worker (30 to 50 minutes on two cores)
 
 # test-skipped and test-internal take about the same time. They run concurrently, because neither keeps two cores busy by itself.
+# More concurrency wastes CPU time: each test then takes longer, and its daemons keep polling for all of that time.
 test-rest: test
 	@$(MAKE) --no-print-directory -j 2 test-skipped test-internal
 
 test-skipped:
-	@$(call gotest,rest) --packages="$(filter $(call skipped,Package),$(filter-out $(RACED),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 4 \
+	@$(call gotest,rest) --packages="$(filter $(call skipped,Package),$(filter-out $(RACED),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3 \
 		-run "^($$(echo $(call skipped,Test) | tr ' ' '|'))$$"
 
 test-internal:
-	@$(call gotest,internal) --packages="$(filter $(SLOW),$(filter-out $(RACED) $(RACED_SHORT),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 2 -parallel 3
+	@$(call gotest,internal) --packages="$(filter $(SLOW),$(filter-out $(RACED) $(RACED_SHORT),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 1 -parallel 3
 	@for module in $(MODULES); do \
 		$(call gotest,module-$$(echo $$module | tr / -)) --raw-command -- go -C $$module test -json $(TESTFLAGS) ./... || exit; \
 	done
