@@ -54,7 +54,7 @@ test: ## run the quick tests against real servers (two to four minutes on two co
 test-slow: test-rest test-race test-systems test-model ## run all tests, with the race detector for the relay and the worker (30 to 50 minutes on two cores)
 
 # test-skipped and test-internal take about the same time. They run concurrently, because neither keeps two cores busy by itself.
-# More concurrency wastes CPU time: each test then takes longer, and its daemons keep polling for all of that time.
+# Higher values of -p and -parallel waste CPU time: each test takes longer, and its relay and workers keep polling until it ends.
 test-rest: test
 	@$(MAKE) --no-print-directory -j 2 test-skipped test-internal
 

@@ -68,8 +68,8 @@ worker: {stream: ` + l.stream + `, consumer: w, ack_wait: 2s, max_attempts: 1, h
 }
 
 // The manifest in deploy/kubernetes limits the pod's memory, and Kubernetes kills a pod that exceeds the limit.
-// This test does not run in parallel, because Postgres needs up to 20 seconds of CPU time to validate the second payload,
-// and the API gives up after a minute.
+// This test does not run in parallel, because Postgres needs up to 20 seconds of CPU time to validate the second payload.
+// If it had to share the CPU with other tests, it could exceed the API's one-minute timeout.
 func TestAPI_TakesLargeJobsWithinTheMemoryOfItsPod(t *testing.T) {
 	limit := podMegabytes(t, "../deploy/kubernetes/api.yaml")
 	l := newLab(t)
@@ -93,11 +93,11 @@ func TestAPI_TakesLargeJobsWithinTheMemoryOfItsPod(t *testing.T) {
 		t.Skip("this system does not report the peak memory of a process:", err)
 	}
 	if peak := peakMegabytes(t, api); peak > limit {
-		t.Errorf("the API used %.0f MiB, but its pod is limited to %.0f", peak, limit)
+		t.Errorf("the API used %.0f MiB, but its pod is limited to %.0f MiB", peak, limit)
 	}
 }
 
-// podMegabytes returns the memory limit in a Kubernetes manifest.
+// podMegabytes returns the memory limit, in MiB, that a Kubernetes manifest sets.
 func podMegabytes(t *testing.T, path string) float64 {
 	t.Helper()
 	manifest, err := os.ReadFile(path)

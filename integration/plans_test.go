@@ -52,7 +52,8 @@ func TestPlans_ReadNoMoreAfterTheEmptyTablesWereVacuumed(t *testing.T) {
 	} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			// This test needs its own server: an open transaction in any other database keeps dead rows in the indexes, and can quadruple the reads.
+			// This test needs its own Postgres server. On a shared one, another test's open transaction delays the cleanup of dead
+			// index entries, which can quadruple the reads per message.
 			_, db := testenv.MovingPostgres(t)
 			l := newLabOn(t, db, testenv.NATSURL(t))
 			l.exec(failOnceSQL)

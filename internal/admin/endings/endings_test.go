@@ -71,8 +71,8 @@ func TestEndings_LetAllGoOnThatWaitsForThem(t *testing.T) {
 	}
 }
 
-// cells builds all combinations, and records their subject rules. A reduced run takes a third of them, spread evenly over the
-// ways and the waiters.
+// cells builds all combinations, and records their subject rules. With TEST_REDUCED=true, it builds only about a third of the
+// combinations, spread evenly over the ways to finish and the waiters.
 func (l *lab) cells() (cells []*cell) {
 	for row, way := range slices.Sorted(maps.Keys(ways)) {
 		for column, name := range slices.Sorted(maps.Keys(waiters)) {

@@ -60,7 +60,7 @@ func Slow(t testing.TB) {
 	}
 }
 
-// Reduced reports whether TEST_REDUCED is true. Expensive tests then use less data or fewer variants, but keep all their assertions.
+// Reduced reports whether TEST_REDUCED is true. Some expensive tests then run fewer variants, with the same assertions.
 func Reduced() bool { return os.Getenv("TEST_REDUCED") == "true" }
 
 // Backlog returns how many messages to enqueue so that a test can interrupt the relay before the backlog is drained. It returns n,
