@@ -1,11 +1,13 @@
 """SQLAlchemy jobs get the application's own kind of session."""
 
+import asyncio
 import unittest
 from typing import Any
 
 import behavior
 from adapters import engine_url
 from sqlalchemy import create_engine, event, select, text
+from sqlalchemy.exc import InvalidRequestError
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sessionmaker
 from support import working
@@ -88,3 +90,55 @@ class AsyncSessionTests(unittest.IsolatedAsyncioTestCase):
             await change.aenqueue(session, changed.id, deleted.id)
             await jobs.arun_enqueued(session)
             self.assertEqual((changed.n, deleted in session), (2, False))
+
+
+class ConcurrentStatementTests(unittest.IsolatedAsyncioTestCase):
+    """psycopg uses freed memory if a connection is closed while another task waits for a statement."""
+
+    async def asyncSetUp(self) -> None:
+        engine = create_async_engine(engine_url())
+        self.addAsyncCleanup(engine.dispose)
+        self.sessions = async_sessionmaker(engine)
+        self.db = AsyncSQLAlchemy(self.sessions)
+        self.closed_while_busy: list[bool] = []
+        self.sleeping = asyncio.Event()
+
+        @event.listens_for(engine.sync_engine, "close")
+        def closing(connection: Any, record: object) -> None:
+            self.closed_while_busy.append(connection.driver_connection.lock.locked())
+
+        @event.listens_for(engine.sync_engine, "before_cursor_execute")
+        def executing(connection: object, cursor: object, sql: str, *args: object) -> None:
+            if "pg_sleep" in sql:
+                self.sleeping.set()
+
+    async def cancel_a_statement_that_waits_for_another(self, session: AsyncSession) -> None:
+        running = asyncio.create_task(session.execute(text("SELECT 7 FROM pg_sleep(0.3)")))
+        await self.sleeping.wait()
+        waiting = asyncio.create_task(session.execute(text("SELECT 1")))
+        await asyncio.sleep(0)
+        waiting.cancel()
+        self.assertEqual((await running).scalar(), 7)
+        self.assertNotIn(True, self.closed_while_busy)
+
+    async def test_a_failed_transaction_waits_for_a_statement_before_it_closes_its_connection(self) -> None:
+        with self.assertRaisesRegex(InvalidRequestError, "concurrent operations"):
+            async with self.db.atransaction() as session:
+                await asyncio.gather(session.execute(text("SELECT 1")), session.execute(text("SELECT 2")))
+        self.assertEqual(self.closed_while_busy, [False])
+
+    async def test_a_cancelled_statement_does_not_close_the_connection_of_a_running_one(self) -> None:
+        async with self.db.atransaction() as session:
+            await self.cancel_a_statement_that_waits_for_another(session)
+
+    async def test_the_same_holds_for_a_job_that_runs_in_a_test(self) -> None:
+        jobs = Jetbox(self.db)
+
+        @jobs.transactional("concurrent")
+        async def concurrent(job: Job, session: AsyncSession) -> None:
+            await self.cancel_a_statement_that_waits_for_another(session)
+
+        async with self.sessions() as session:
+            job_id = await concurrent.aenqueue(session)
+            await jobs.arun_enqueued(session)
+            self.assertEqual((await jobs.astatus(session, job_id)).state, "done")

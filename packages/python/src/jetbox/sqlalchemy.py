@@ -4,7 +4,6 @@ The session joins a transaction that jetbox owns, so its commit and rollback wor
 """
 
 import asyncio
-import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
@@ -16,7 +15,7 @@ from contextlib import (
 )
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import Connection, Engine, QueuePool, StaticPool, TextClause, event, inspect, text
 from sqlalchemy.exc import DBAPIError, InvalidRequestError
@@ -25,7 +24,8 @@ from sqlalchemy.util import greenlet_spawn
 
 from ._connection import CannotPass, connection_string, from_asyncpg, tls_of
 from ._coroutines import Scope
-from ._database import ABORTED, ENDED, TAKEN_OVER, Adapter, Params, label_session, sqlstate, warning_about_long_wait
+from ._database import ABORTED, TAKEN_OVER, Adapter, Params, label_session, sqlstate, warning_about_long_wait
+from ._gate import Gate, refuse
 from ._outcomes import JetboxError, Permanent
 
 if TYPE_CHECKING:
@@ -62,48 +62,6 @@ def _statement(sql: str, params: Params) -> TextClause:
     return text(sql % tuple(f"(:{name})" for name in values)).bindparams(**values)
 
 
-def _refuse(*args: object, **kwargs: object) -> NoReturn:
-    raise JetboxError(ENDED)
-
-
-class _Gate:
-    """Keeps the statements of threads and tasks that a handler has left running from outliving the transaction."""
-
-    def __init__(self, connection: Any) -> None:
-        self._connection, self._lock = connection, threading.RLock()
-        self._running, self._failed, self._closed = 0, False, False
-
-    def __enter__(self) -> None:
-        for name in ("execute", "exec_driver_sql", "scalar"):
-            setattr(self._connection, name, partial(self._execute, getattr(self._connection, name)))
-        self._connection.invalidate = partial(self._invalidate, self._connection.invalidate)
-
-    def __exit__(self, kind: object, *error: object) -> None:
-        with self._lock:
-            self._closed = True
-        if not kind and (self._running or self._failed):  # after an error, COMMIT would silently roll back
-            raise JetboxError(ENDED if self._running else ABORTED)
-
-    def _execute(self, method: Callable[..., object], /, *args: Any, **kwargs: Any) -> object:
-        with self._lock:
-            if self._closed:
-                _refuse()
-            self._running += 1
-            try:
-                result = method(*args, **kwargs)
-            except DBAPIError as error:
-                self._failed |= bool(sqlstate(error))
-                raise
-            finally:
-                self._running -= 1
-            self._failed = False  # a rollback to a savepoint also passes through here
-            return result
-
-    def _invalidate(self, method: Callable[..., object], /, *args: Any, **kwargs: Any) -> None:
-        with self._lock:  # a driver may crash if its connection is closed during a statement
-            method(*args, **kwargs)
-
-
 def _release(session: Session) -> None:
     """Flush a joined session, and release its savepoint."""
     try:
@@ -136,7 +94,7 @@ def _joined(session: Any, connection: Connection) -> Iterator[None]:
         yield
         _release(session)
     except BaseException:
-        session.get_bind = _refuse
+        session.get_bind = refuse
         try:
             close()
         except Exception:  # the savepoint is gone, or another task is using the session; the first error says why
@@ -145,7 +103,7 @@ def _joined(session: Any, connection: Connection) -> Iterator[None]:
     else:
         close()
     finally:
-        session.get_bind = session.begin = _refuse
+        session.get_bind = session.begin = refuse
         session.autobegin = False
 
 
@@ -250,7 +208,7 @@ class _Sessions(Adapter):
         with self._engine.connect() as connection:
             connection.execution_options(isolation_level="READ COMMITTED")
             with connection.begin() as transaction:
-                with _Gate(connection), self._session(connection) as session:
+                with Gate(connection), self._session(connection) as session:
                     yield session
                 if not transaction.is_active:
                     raise JetboxError(TAKEN_OVER)
@@ -260,7 +218,7 @@ class _Sessions(Adapter):
         if isinstance(tx, Session):
             tx.flush()
         connection = tx.connection() if isinstance(tx, Session) else tx
-        with connection.begin_nested(), self._session(connection) as session:
+        with connection.begin_nested(), Gate(connection, reopen=True), self._session(connection) as session:
             yield session
         if isinstance(tx, Session):
             _refresh(tx)
