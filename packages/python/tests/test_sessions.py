@@ -93,7 +93,7 @@ class AsyncSessionTests(unittest.IsolatedAsyncioTestCase):
 
 
 class ConcurrentStatementTests(unittest.IsolatedAsyncioTestCase):
-    """psycopg uses freed memory if a connection is closed while another task waits for a statement."""
+    """psycopg uses freed memory if a connection is closed while another task is running a statement on it."""
 
     async def asyncSetUp(self) -> None:
         engine = create_async_engine(engine_url())
@@ -112,7 +112,7 @@ class ConcurrentStatementTests(unittest.IsolatedAsyncioTestCase):
             if "pg_sleep" in sql:
                 self.sleeping.set()
 
-    async def cancel_a_statement_that_waits_for_another(self, session: AsyncSession) -> None:
+    async def cancel_a_queued_statement(self, session: AsyncSession) -> None:
         running = asyncio.create_task(session.execute(text("SELECT 7 FROM pg_sleep(0.3)")))
         await self.sleeping.wait()
         waiting = asyncio.create_task(session.execute(text("SELECT 1")))
@@ -129,14 +129,14 @@ class ConcurrentStatementTests(unittest.IsolatedAsyncioTestCase):
 
     async def test_a_cancelled_statement_does_not_close_the_connection_of_a_running_one(self) -> None:
         async with self.db.atransaction() as session:
-            await self.cancel_a_statement_that_waits_for_another(session)
+            await self.cancel_a_queued_statement(session)
 
-    async def test_the_same_holds_for_a_job_that_runs_in_a_test(self) -> None:
+    async def test_a_cancelled_statement_does_not_close_the_connection_in_arun_enqueued(self) -> None:
         jobs = Jetbox(self.db)
 
         @jobs.transactional("concurrent")
         async def concurrent(job: Job, session: AsyncSession) -> None:
-            await self.cancel_a_statement_that_waits_for_another(session)
+            await self.cancel_a_queued_statement(session)
 
         async with self.sessions() as session:
             job_id = await concurrent.aenqueue(session)

@@ -25,8 +25,8 @@ from sqlalchemy.util import greenlet_spawn
 from ._connection import CannotPass, connection_string, from_asyncpg, tls_of
 from ._coroutines import Scope
 from ._database import ABORTED, TAKEN_OVER, Adapter, Params, label_session, sqlstate, warning_about_long_wait
-from ._gate import Gate, refuse
 from ._outcomes import JetboxError, Permanent
+from ._statement_guard import StatementGuard, refuse
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, async_sessionmaker
@@ -208,7 +208,7 @@ class _Sessions(Adapter):
         with self._engine.connect() as connection:
             connection.execution_options(isolation_level="READ COMMITTED")
             with connection.begin() as transaction:
-                with Gate(connection), self._session(connection) as session:
+                with StatementGuard(connection), self._session(connection) as session:
                     yield session
                 if not transaction.is_active:
                     raise JetboxError(TAKEN_OVER)
@@ -218,7 +218,7 @@ class _Sessions(Adapter):
         if isinstance(tx, Session):
             tx.flush()
         connection = tx.connection() if isinstance(tx, Session) else tx
-        with connection.begin_nested(), Gate(connection, reopen=True), self._session(connection) as session:
+        with connection.begin_nested(), StatementGuard(connection, reopen=True), self._session(connection) as session:
             yield session
         if isinstance(tx, Session):
             _refresh(tx)

@@ -20,7 +20,7 @@ def refuse(*args: object, **kwargs: object) -> NoReturn:
 
 
 class _TaskLock:
-    """A reentrant lock for asyncio tasks that run in SQLAlchemy's greenlets. An RLock would admit all of them."""
+    """A reentrant lock for asyncio tasks in SQLAlchemy's greenlets. They share a thread, so an RLock would not work."""
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
@@ -40,10 +40,11 @@ class _TaskLock:
             self._lock.release()
 
 
-class Gate:
-    """Runs a connection's statements one at a time. On exit, it waits for the running one and refuses later ones.
+class StatementGuard:
+    """Runs a connection's statements one at a time, and keeps them from outliving the transaction.
 
-    With reopen, the connection accepts statements again after the exit, because it belongs to the caller.
+    On exit, it waits for the statements in flight, refuses later ones, and raises if one has aborted the transaction.
+    Pass reopen=True if the caller owns the connection: its original methods are then restored on exit.
     """
 
     def __init__(self, connection: Any, *, reopen: bool = False) -> None:
