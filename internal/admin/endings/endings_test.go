@@ -72,7 +72,7 @@ func TestEndings_LetAllGoOnThatWaitsForThem(t *testing.T) {
 }
 
 // cells builds all combinations, and records their subject rules. With TEST_REDUCED=true, it builds only about a third of the
-// combinations, spread evenly over the entries of ways and waiters.
+// combinations, spread evenly over the keys of the maps ways and waiters.
 func (l *lab) cells() (cells []*cell) {
 	for row, way := range slices.Sorted(maps.Keys(ways)) {
 		for column, name := range slices.Sorted(maps.Keys(waiters)) {

@@ -2,17 +2,19 @@
 
 import asyncio
 import unittest
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import behavior
 from adapters import engine_url
-from sqlalchemy import create_engine, event, select, text
-from sqlalchemy.exc import InvalidRequestError
+from sqlalchemy import create_engine, event, insert, select, text
+from sqlalchemy.exc import DBAPIError, InvalidRequestError
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sessionmaker
 from support import working
 
-from jetbox import Jetbox, Job, Permanent
+from jetbox import Jetbox, JetboxError, Job, Permanent
 from jetbox.sqlalchemy import AsyncSQLAlchemy, SQLAlchemy
 
 
@@ -69,6 +71,81 @@ class SessionTests(unittest.TestCase):
             session.commit()
             self.assertEqual([jobs.wait_for(id, timeout=60).state for id in ids], ["done", "dead"])
             self.assertEqual(list(session.scalars(effects)), [1, 3, 4])
+
+    def test_commit_listeners_run_once_after_the_handler(self) -> None:
+        engine = create_engine(engine_url())
+        self.addCleanup(engine.dispose)
+        sessions = sessionmaker(engine)
+        jobs = Jetbox(SQLAlchemy(sessions))
+
+        @event.listens_for(sessions, "before_commit")
+        def audit(session: Session) -> None:
+            if "audit" in session.info:
+                session.add(Effect(step="audit", n=session.info["audit"]))
+
+        @jobs.transactional("audited")
+        def audited(job: Job, session: Session, n: int, queries: bool, commits: bool) -> None:
+            if queries:
+                session.execute(text("SELECT 1"))
+            if commits:
+                session.commit()
+            session.info["audit"] = n
+
+        calls = [(1, False, False), (2, True, False), (3, True, True)]
+        effects = select(Effect.n).filter_by(step="audit").order_by(Effect.n)
+        with sessions() as session:
+            jobs.enqueue_many(session, [audited.prepare(*call) for call in calls])
+            jobs.run_enqueued(session)
+            self.assertEqual(list(session.scalars(effects)), [1, 2, 3])
+        with sessions() as session, working(jobs):
+            ids = jobs.enqueue_many(session, [audited.prepare(*call) for call in calls])
+            session.commit()
+            self.assertEqual([jobs.wait_for(id, timeout=60).state for id in ids], ["done"] * 3)
+            self.assertEqual(list(session.scalars(effects)), [1, 2, 3])
+
+    def test_changes_made_after_the_commit_of_a_handlers_session_are_kept(self) -> None:
+        engine = create_engine(engine_url())
+        self.addCleanup(engine.dispose)
+        sessions = sessionmaker(engine)
+
+        @event.listens_for(sessions, "after_commit")
+        def add_late(session: Session) -> None:
+            if n := session.info.pop("late", None):
+                session.add(Effect(step="late", n=n))
+
+        @contextmanager
+        def write_afterwards(job: Job, session: Session) -> Iterator[None]:
+            yield
+            if job.name == "middleware":
+                session.execute(insert(Effect).values(step="late", n=2))
+
+        def leave_to_listener(job: Job, session: Session) -> None:
+            session.info["late"] = 1
+
+        jobs = Jetbox(SQLAlchemy(sessions), around_run=[write_afterwards])
+        with sessions() as session:
+            jobs.transactional("listener")(leave_to_listener).enqueue(session)
+            jobs.transactional("middleware")(lambda job, session: None).enqueue(session)
+            jobs.run_enqueued(session)
+            self.assertCountEqual(session.scalars(select(Effect.n).filter_by(step="late")), [1, 2])
+
+    def test_run_enqueued_reports_a_swallowed_sql_error_and_keeps_the_session_usable(self) -> None:
+        engine = create_engine(engine_url())
+        self.addCleanup(engine.dispose)
+        jobs = Jetbox(SQLAlchemy(engine))
+
+        @jobs.transactional("swallow")
+        def swallow(job: Job, session: Session) -> None:
+            session.add(Effect(step="swallow", n=2))
+            session.flush()
+            with suppress(DBAPIError):
+                session.execute(text("SELECT 1/0"))
+
+        with Session(engine) as session:
+            session.add(Effect(step="swallow", n=1))
+            swallow.enqueue(session)
+            self.assertRaisesRegex(JetboxError, "caught a SQL error", jobs.run_enqueued, session)
+            self.assertEqual(list(session.scalars(select(Effect.n).filter_by(step="swallow"))), [1])
 
 
 class AsyncSessionTests(unittest.IsolatedAsyncioTestCase):

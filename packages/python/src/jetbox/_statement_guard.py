@@ -20,7 +20,7 @@ def refuse(*args: object, **kwargs: object) -> NoReturn:
 
 
 class _TaskLock:
-    """A reentrant lock for asyncio tasks in SQLAlchemy's greenlets. They share a thread, so an RLock would not work."""
+    """A reentrant lock for asyncio tasks, used in SQLAlchemy's greenlets. An RLock cannot tell the tasks apart."""
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
@@ -43,7 +43,9 @@ class _TaskLock:
 class StatementGuard:
     """Runs a connection's statements one at a time, and keeps them from outliving the transaction.
 
-    On exit, it waits for the statements in flight, refuses later ones, and raises if one has aborted the transaction.
+    On exit, it waits for statements in flight and refuses new statements. If the block ends normally but a failed
+    statement has aborted the transaction, it raises JetboxError.
+
     Pass reopen=True if the caller owns the connection: its original methods are then restored on exit.
     """
 

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, async_sessionmaker
 
 _CONNECTION = "jetbox.connection"  # the key in the info of a session that has joined jetbox's transaction
+_RELEASED = "jetbox.released"  # the session.info key that is set once jetbox has committed the session
 _capturing = ContextVar("jetbox_capturing", default=False)
 
 
@@ -63,13 +64,17 @@ def _statement(sql: str, params: Params) -> TextClause:
 
 
 def _release(session: Session) -> None:
-    """Flush a joined session, and release its savepoint."""
+    """Flush a joined session, and release its savepoint. A second call does nothing unless there is new work."""
+    if _RELEASED in session.info and not (session.in_transaction() or session.new or session.dirty or session.deleted):
+        return  # another commit would only run the application's listeners again
+    session.info[_RELEASED] = True
     try:
         session.commit()
     except DBAPIError as error:
         if sqlstate(error) in ("3B001", "25P01"):  # the savepoint has ended together with the transaction
             raise Permanent(TAKEN_OVER) from None
         if sqlstate(error) == "25P02":
+            session.rollback()  # otherwise SQLAlchemy rejects even a rollback to an outer savepoint
             raise JetboxError(ABORTED) from None
         raise
 
