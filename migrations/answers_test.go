@@ -59,6 +59,31 @@ func TestAnswer_FinishesAWaitingJobOnce(t *testing.T) {
 	}
 }
 
+func TestAnswer_KeepsADeclinedResultUnchanged(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('JOBS', '', true); SELECT jetbox.see_consumer('JOBS', 'worker')`)
+	for _, result := range []string{
+		`"a\u0000b"`, `{"reason": "card \ud83d"}`, `{"\ude00": 1}`, `"\ud83d\ude00 é"`, `["\/u", "\\u0000", "\\\u0000", "\\/", "\//", "\"}"]`, `"null"`,
+	} {
+		id := ask[string](t, db, `SELECT jetbox.enqueue('jobs.a', '1')::text`)
+		must(t, db, `SELECT jetbox.answer($1, jetbox.declined($2::text::json))`, id, result)
+		if got := ask[string](t, db, `SELECT jetbox.job($1)::text`, id); !strings.Contains(got, `"declined" : true, "result" : `+result+`,`) {
+			t.Errorf("the job is %s, want the declined result %s", got, result)
+		}
+		if got := ask[string](t, db, `SELECT result FROM jetbox.early_results('worker', ARRAY[$1::uuid], false) WHERE declined`, id); got != result {
+			t.Errorf("the worker reads the result %s, want %s", got, result)
+		}
+
+		id = ask[string](t, db, `INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until, declined_subject)
+			VALUES (jetbox.enqueue('jobs.a', '1'), 'worker', 'jobs.a', 1, now() + interval '1 hour', 'jobs.declined') RETURNING message_id::text`)
+		must(t, db, `SELECT jetbox.answer($1, jetbox.declined($2::text::json))`, id, result)
+		if got := ask[string](t, db, `SELECT payload::text FROM jetbox.outbox WHERE subject = 'jobs.declined' ORDER BY id DESC LIMIT 1`); got != result {
+			t.Errorf("the next step has the payload %s, want %s", got, result)
+		}
+	}
+}
+
 func TestAnswerJob_BehavesLikeAnswer(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

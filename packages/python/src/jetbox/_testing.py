@@ -20,7 +20,7 @@ from ._outcomes import Declined, JetboxError
 from ._status import TEST_OUTCOME
 
 _ENQUEUED = f"""
-SELECT json_build_array(j, nullif(outcome, '')::json ->> 'state')::text
+SELECT json_build_array(j, nullif(outcome, '')::json)::text
 FROM jetbox.enqueued_jobs() j, current_setting({TEST_OUTCOME.format(id="j.message_id")}, true) outcome"""
 _RECORD = f"SELECT set_config({TEST_OUTCOME.format(id='%s')}, %s::text, true)"
 _NOT_INHERITED = re.compile(r"content-.*|(repr-)?digest|etag|ce-.*|scheduled-at|job-expires-at", re.IGNORECASE)
@@ -55,8 +55,8 @@ def _is_late(job: EnqueuedJob) -> bool:
 async def _read(sql: SQL) -> tuple[dict[str, Any], dict[str, str]]:
     """Return the rows of the jobs that have not ended, and the states of those that have, both by ID."""
     rows = [json.loads(text) for text in await sql(_ENQUEUED)]
-    pending = {row["message_id"]: row for row, state in rows if not state}
-    return pending, {row["message_id"]: state for row, state in rows if state}
+    pending = {row["message_id"]: row for row, outcome in rows if not outcome}
+    return pending, {row["message_id"]: outcome["state"] for row, outcome in rows if outcome}
 
 
 async def enqueued(sql: SQL) -> list[EnqueuedJob]:
