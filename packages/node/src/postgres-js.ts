@@ -1,5 +1,6 @@
-// Support for Drizzle on postgres.js. Version 3 reopens a lost connection for other callers, and keeps sending the
-// statements of the old transaction to it, including the final COMMIT or ROLLBACK.
+// Support for Drizzle on postgres.js. Version 3 gives a transaction's connection to other callers after it was lost and
+// reopened, or after a statement has ended the transaction. It still sends the old transaction's statements to that
+// connection, including the final COMMIT or ROLLBACK.
 import { basename, dirname } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { endedError } from './driver.js'
@@ -8,7 +9,7 @@ import type { Source } from './source.js'
 type Scope = (work: (sql: Transaction) => Promise<unknown>) => Promise<unknown>
 
 interface Transaction {
-  unsafe(...args: unknown[]): PromiseLike<unknown> & { values(): PromiseLike<unknown> }
+  unsafe(text: string, params?: unknown[], options?: object): PromiseLike<unknown> & { values(): PromiseLike<unknown> }
   savepoint: Scope
 }
 
@@ -32,9 +33,21 @@ export function guardPostgresJs(client: PostgresJs): Pick<PostgresJs, 'begin'> {
   let ended = false
   let lost: { error: unknown } | undefined
   let previous: Promise<unknown> = Promise.resolve()
+  let isReleased = (): boolean => false
   const waiting = new Set<(error: unknown) => void>()
   /** postgres.js sends COMMIT or ROLLBACK when a callback settles, so this is the only way to prevent that. */
   const abandon = (): Promise<never> => new Promise(() => {})
+
+  /** Version 3 passes the connection to this callback. Its field `reserved` identifies the transaction that owns it. */
+  function onexecute(connection: { reserved: unknown }): true {
+    const owner = connection.reserved
+    isReleased = () => connection.reserved !== owner
+    return true // the connection can accept more statements
+  }
+
+  function rejectWaiting(): void {
+    for (const reject of waiting) reject(ended ? endedError() : lost?.error)
+  }
 
   function send(statement: () => PromiseLike<unknown>): Promise<unknown> {
     return new Promise((resolve, reject) => {
@@ -50,15 +63,22 @@ export function guardPostgresJs(client: PostgresJs): Pick<PostgresJs, 'begin'> {
   /** A statement can fail just before postgres.js reports the lost connection, so the next one waits for that report. */
   function inTurn(statement: () => PromiseLike<unknown>): Promise<unknown> {
     const result = previous.then(() => send(statement))
-    previous = result.catch(() => sleep(1))
+    previous = result
+      .catch(() => sleep(1))
+      .then(() => {
+        if (lost || !isReleased()) return
+        lost = { error: endedError() }
+        rejectWaiting()
+      })
     return result
   }
 
   const guard = (sql: Transaction): Transaction => ({
-    unsafe: (...args) => ({
+    unsafe: (text, params = [], options) => ({
       // biome-ignore lint/suspicious/noThenProperty: a query of postgres.js runs when it is awaited
-      then: (resolve, reject) => inTurn(() => sql.unsafe(...args)).then(resolve, reject),
-      values: () => inTurn(() => sql.unsafe(...args).values()),
+      then: (resolve, reject) =>
+        inTurn(() => sql.unsafe(text, params, { ...options, onexecute })).then(resolve, reject),
+      values: () => inTurn(() => sql.unsafe(text, params, { ...options, onexecute }).values()),
     }),
     async savepoint(work) {
       await previous
@@ -78,18 +98,21 @@ export function guardPostgresJs(client: PostgresJs): Pick<PostgresJs, 'begin'> {
   return {
     async begin(work) {
       try {
-        return await client.begin(sql =>
-          work(guard(sql)).finally(async () => {
+        return await new Promise((resolve, reject) => {
+          const settle = async (): Promise<void> => {
             ended = true
             await previous
-            if (lost) await abandon()
-          }),
-        )
+            if (!lost) return
+            reject(lost.error)
+            await abandon()
+          }
+          client.begin(sql => work(guard(sql)).finally(settle)).then(resolve, reject)
+        })
       } catch (error) {
         lost = { error }
         throw error
       } finally {
-        for (const reject of waiting) reject(ended ? endedError() : lost?.error)
+        rejectWaiting()
       }
     },
   }

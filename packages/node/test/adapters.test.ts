@@ -82,6 +82,22 @@ for (const name of Object.keys(libraries)) {
         .map(row => row.n)
         .sort()
 
+    await t.test('fails after a COMMIT or ROLLBACK on tx, and leaves the next transaction intact', async () => {
+      for (const ending of ['COMMIT', 'ROLLBACK']) {
+        const events = new EventEmitter()
+        const next = once(events, 'entered').then(() =>
+          db.transaction(async tx => void (await execute(tx, `INSERT INTO effect (step, n) VALUES ('next', 1)`))),
+        )
+        const careless = db.transaction(async tx => {
+          events.emit('entered')
+          await setImmediate() // the next transaction now waits for the pool's only connection
+          await execute(tx, ending)
+        })
+        await Promise.all([assert.rejects(careless, /COMMIT or ROLLBACK/), next])
+        assert.deepEqual(await effects('next'), ['1'])
+      }
+    })
+
     if (onCommit) {
       await t.test('lets a commit hook write, and resolves even if that hook then fails', async t => {
         const { mock } = t.mock.method(process, 'emitWarning', () => {})
@@ -137,6 +153,16 @@ for (const name of Object.keys(libraries)) {
       })
       events.emit('ended')
       assert.equal((await once(events, 'wrote'))[0].status, 'rejected')
+      assert.deepEqual(await written(), [])
+    })
+
+    await t.test('fails after a ROLLBACK in a nested transaction', async () => {
+      const careless = async (inner: unknown): Promise<void> => {
+        await write(inner, 7)
+        await execute(inner, 'ROLLBACK')
+        throw new Error('nothing is left')
+      }
+      await assert.rejects(db.transaction(tx => nest(tx, careless)))
       assert.deepEqual(await written(), [])
     })
 
