@@ -69,10 +69,10 @@ func TestAnswer_KeepsADeclinedResultUnchanged(t *testing.T) {
 		id := ask[string](t, db, `SELECT jetbox.enqueue('jobs.a', '1')::text`)
 		must(t, db, `SELECT jetbox.answer($1, jetbox.declined($2::text::json))`, id, result)
 		if got := ask[string](t, db, `SELECT jetbox.job($1)::text`, id); !strings.Contains(got, `"declined" : true, "result" : `+result+`,`) {
-			t.Errorf("the job is %s, want the declined result %s", got, result)
+			t.Errorf("jetbox.job returned %s, want the declined result %s", got, result)
 		}
 		if got := ask[string](t, db, `SELECT result FROM jetbox.early_results('worker', ARRAY[$1::uuid], false) WHERE declined`, id); got != result {
-			t.Errorf("the worker reads the result %s, want %s", got, result)
+			t.Errorf("early_results returned %s, want %s", got, result)
 		}
 
 		id = ask[string](t, db, `INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until, declined_subject)
@@ -81,6 +81,9 @@ func TestAnswer_KeepsADeclinedResultUnchanged(t *testing.T) {
 		if got := ask[string](t, db, `SELECT payload::text FROM jetbox.outbox WHERE subject = 'jobs.declined' ORDER BY id DESC LIMIT 1`); got != result {
 			t.Errorf("the next step has the payload %s, want %s", got, result)
 		}
+	}
+	if !ask[bool](t, db, `SELECT is_no AND result IS NULL FROM jetbox.read_declined(jetbox.declined())`) {
+		t.Error("a job that was declined without a result has one")
 	}
 }
 

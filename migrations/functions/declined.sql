@@ -11,8 +11,8 @@ CREATE OR REPLACE FUNCTION jetbox.read_declined(INOUT result json, OUT is_no boo
 BEGIN
 	is_no := coalesce(left(result::text, 40) ~ '^[[:space:]]*[{][[:space:]]*"jetbox[.]declined"[[:space:]]*:', false);
 	IF is_no THEN
-		-- The operator -> rejects some valid JSON, such as \u0000 or half a surrogate pair. To hide these escapes from it, insert a
-		-- slash after each backslash that precedes a u or a slash, and remove that slash afterwards.
+		-- The -> operator rejects some escapes that are valid JSON, such as \u0000 and unpaired surrogates. To hide them, insert a
+		-- slash after each backslash that is followed by "u" or "/", and remove the inserted slashes afterwards.
 		result := replace(replace(result::text, E'\\/', E'\\//'), E'\\u', E'\\/u')::json -> 'jetbox.declined';
 		result := nullif(replace(result::text, E'\\/', E'\\'), 'null');
 	END IF;

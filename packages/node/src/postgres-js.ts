@@ -1,5 +1,5 @@
-// Support for Drizzle on postgres.js. Version 3 gives a transaction's connection to other callers after it was lost and
-// reopened, or after a statement has ended the transaction. It still sends the old transaction's statements to that
+// Support for Drizzle on postgres.js. Version 3 gives a transaction's connection to other callers when it reopens a lost
+// connection, or when a statement ends the transaction. The driver still sends the old transaction's statements to that
 // connection, including the final COMMIT or ROLLBACK.
 import { basename, dirname } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -38,7 +38,10 @@ export function guardPostgresJs(client: PostgresJs): Pick<PostgresJs, 'begin'> {
   /** postgres.js sends COMMIT or ROLLBACK when a callback settles, so this is the only way to prevent that. */
   const abandon = (): Promise<never> => new Promise(() => {})
 
-  /** Version 3 passes the connection to this callback. Its field `reserved` identifies the transaction that owns it. */
+  /**
+   * postgres.js 3 calls this when it sends a statement without parameters, such as the first one of each transaction.
+   * `connection.reserved` identifies the transaction that owns the connection.
+   */
   function onexecute(connection: { reserved: unknown }): true {
     const owner = connection.reserved
     isReleased = () => connection.reserved !== owner
@@ -67,7 +70,7 @@ export function guardPostgresJs(client: PostgresJs): Pick<PostgresJs, 'begin'> {
       .catch(() => sleep(1))
       .then(() => {
         if (lost || !isReleased()) return
-        lost = { error: endedError() }
+        lost = { error: endedError() } // the statement has ended the transaction, and the connection is back in the pool
         rejectWaiting()
       })
     return result

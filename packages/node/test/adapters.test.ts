@@ -90,7 +90,7 @@ for (const name of Object.keys(libraries)) {
         )
         const careless = db.transaction(async tx => {
           events.emit('entered')
-          await setImmediate() // the next transaction now waits for the pool's only connection
+          await setImmediate() // the next transaction is now waiting for the pool's only connection
           await execute(tx, ending)
         })
         await Promise.all([assert.rejects(careless, /COMMIT or ROLLBACK/), next])
@@ -156,11 +156,11 @@ for (const name of Object.keys(libraries)) {
       assert.deepEqual(await written(), [])
     })
 
-    await t.test('fails after a ROLLBACK in a nested transaction', async () => {
+    await t.test('rejects without hanging if a nested transaction runs ROLLBACK and then throws', async () => {
       const careless = async (inner: unknown): Promise<void> => {
         await write(inner, 7)
         await execute(inner, 'ROLLBACK')
-        throw new Error('nothing is left')
+        throw new Error('failed after ROLLBACK')
       }
       await assert.rejects(db.transaction(tx => nest(tx, careless)))
       assert.deepEqual(await written(), [])

@@ -67,7 +67,7 @@ class ArgumentTests(DatabaseTest):
         first.using(headers={"Tenant": "a"}).enqueue(self.tx)
         self.assertEqual(self.result(self.jobs.run_enqueued(self.tx)[1].id), [1, {"Tenant": "a"}])
 
-    def test_a_result_may_contain_a_nul_or_half_a_surrogate_pair(self) -> None:
+    def test_a_result_may_contain_a_nul_or_an_unpaired_surrogate(self) -> None:
         task = define(self.jobs, lambda job: "a\0b \ud83d")
         self.assertEqual(self.result(task.enqueue(self.tx)), "a\0b \ud83d")
 
