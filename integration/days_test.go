@@ -80,12 +80,15 @@ worker:
 		t.Errorf("the endpoint was asked %d times for %d orders in %v", n, orders, passed)
 	}
 	published := l.info().LastSeq
-	testenv.Eventually(t, "Postgres to be at rest", func() bool { // the relay stays active for a few seconds after its last message
-		before := link.Transactions()
-		time.Sleep(5 * time.Second)
-		n := link.Transactions() - before
-		t.Logf("%d attempts at %d orders in %v, and %d transactions in 5 s in which all of them wait", asked.Load(), orders, passed, n)
-		return before > 0 && n <= 10
+	// The relay stays active for a few seconds after its last message. It also polls in a short burst after each recheck of the waiting
+	// messages, about every ten seconds. The five-second window therefore slides: consecutive windows could each contain a burst.
+	const samples = 20
+	var counts []int
+	testenv.Eventually(t, "at most 10 transactions in 5 s", func() bool {
+		time.Sleep(5 * time.Second / samples)
+		counts = append(counts, link.Transactions())
+		last := len(counts) - 1
+		return last >= samples && counts[0] > 0 && counts[last]-counts[last-samples] <= 10
 	})
 	if n := l.info().LastSeq - published; n > 0 {
 		t.Errorf("%d messages were published while all orders wait", n)
