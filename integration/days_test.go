@@ -84,6 +84,7 @@ worker:
 	// messages, about every ten seconds. The five-second window therefore slides: consecutive windows could each contain a burst.
 	const samples = 20
 	var counts []int
+	t.Cleanup(func() { t.Logf("the total number of transactions at each sample, while all orders wait: %v", counts) })
 	testenv.Eventually(t, "at most 10 transactions in 5 s", func() bool {
 		time.Sleep(5 * time.Second / samples)
 		counts = append(counts, link.Transactions())
