@@ -80,16 +80,12 @@ worker:
 		t.Errorf("the endpoint was asked %d times for %d orders in %v", n, orders, passed)
 	}
 	published := l.info().LastSeq
-	// The relay stays active for a few seconds after its last message. It also polls in a short burst after each recheck of the waiting
-	// messages, about every ten seconds. The five-second window therefore slides: consecutive windows could each contain a burst.
-	const samples = 20
-	var counts []int
-	t.Cleanup(func() { t.Logf("the total number of transactions at each sample, while all orders wait: %v", counts) })
-	testenv.Eventually(t, "at most 10 transactions in 5 s", func() bool {
-		time.Sleep(5 * time.Second / samples)
-		counts = append(counts, link.Transactions())
-		last := len(counts) - 1
-		return last >= samples && counts[0] > 0 && counts[last]-counts[last-samples] <= 10
+	testenv.Eventually(t, "Postgres to be idle", func() bool { // the relay stays active for a few seconds after its last message
+		before := link.Transactions()
+		time.Sleep(5 * time.Second)
+		n := link.Transactions() - before
+		t.Logf("%d attempts for %d orders in %v; %d transactions in 5 s while all orders were waiting", asked.Load(), orders, passed, n)
+		return before > 0 && n <= 10
 	})
 	if n := l.info().LastSeq - published; n > 0 {
 		t.Errorf("%d messages were published while all orders wait", n)

@@ -69,7 +69,9 @@ func (g *Giver) Run(ctx context.Context) error {
 		}
 		if err == nil && waiting && time.Since(mended) > mendEvery {
 			mended = time.Now()
-			err = g.repair(ctx, &position, atWork)
+			var released bool
+			released, err = g.repair(ctx, &position, atWork)
+			more = more || released
 		}
 		if err == nil && atWork {
 			var ended bool
@@ -113,9 +115,9 @@ func (g *Giver) Run(ctx context.Context) error {
 // repairPosition identifies the line of waiting jobs at which the next call to repair resumes.
 type repairPosition struct{ pattern, line *string }
 
-// repair runs the checks that are too expensive to run on every pass.
-func (g *Giver) repair(ctx context.Context, at *repairPosition, atWork bool) error {
-	err := g.conn.QueryRow(ctx, lookAgainSQL, at.pattern, at.line).Scan(&at.pattern, &at.line)
+// repair runs the checks that are too expensive to run on every pass. It reports whether it has released a message.
+func (g *Giver) repair(ctx context.Context, at *repairPosition, atWork bool) (released bool, err error) {
+	err = g.conn.QueryRow(ctx, lookAgainSQL, at.pattern, at.line).Scan(&at.pattern, &at.line)
 	if err == nil && atWork {
 		_, err = g.conn.Exec(ctx, endKnownSQL)
 	}
@@ -125,7 +127,12 @@ func (g *Giver) repair(ctx context.Context, at *repairPosition, atWork bool) err
 	if err == nil && atWork {
 		err = g.findSubscribed(ctx)
 	}
-	return err
+	if err == nil && !atWork {
+		// look_again has marked lines of waiting jobs for a recheck. Check them now, because otherwise the next pass would
+		// mistake them for new work and reset the polling interval.
+		_, released, _, err = g.give(ctx)
+	}
+	return released, err
 }
 
 // give calls jetbox.give_turns, and returns its results.

@@ -30,3 +30,28 @@ func TestGiver_UpdatesThePublishersRulesAfterAChange(t *testing.T) {
 		}
 	}
 }
+
+func TestRepair_ReportsWorkOnlyIfATurnWasMissed(t *testing.T) {
+	t.Parallel()
+	for due, missed := range map[string]bool{"1 hour": false, "-1 hour": true} {
+		t.Run("due in "+due, func(t *testing.T) {
+			t.Parallel()
+			conn, err := testenv.Database(t).Acquire(t.Context())
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Release()
+			if _, err := conn.Exec(t.Context(), `INSERT INTO jetbox.waiting (id, message_id, subject, payload, pattern, line, due_at)
+				VALUES (1, gen_random_uuid(), 'jobs.a', '1', '', '', now() + $1::text::interval)`, due); err != nil {
+				t.Fatal(err)
+			}
+			g := Giver{conn: conn.Conn()}
+			if released, err := g.repair(t.Context(), new(repairPosition), false); err != nil || released != missed {
+				t.Errorf("repair = %t, %v, want %t", released, err, missed)
+			}
+			if more, atWork, _, err := g.give(t.Context()); err != nil || more || atWork != missed {
+				t.Errorf("in the next pass, more = %t, atWork = %t, err = %v, want false and %t", more, atWork, err, missed)
+			}
+		})
+	}
+}
