@@ -3,12 +3,12 @@ package outbox_test
 import (
 	"fmt"
 	"testing"
-	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/natsserver"
 )
 
 // A NATS server with the wrong encryption key reports the stream as missing, and deletes the stream's files if the
@@ -18,18 +18,17 @@ func TestRelay_PublishesWithoutTheFilesThatNATSCannotDecrypt(t *testing.T) {
 	t.Parallel()
 	dir, port := t.TempDir(), testenv.FreePort(t)
 	start := func(key string) (stop func()) {
-		s, err := server.NewServer(&server.Options{
-			ServerName: "one", Host: "127.0.0.1", Port: port, JetStream: true, StoreDir: dir, NoSigs: true, NoLog: true,
-			JetStreamKey: key, JetStreamCipher: server.ChaCha,
+		s, err := natsserver.Start(dir, port, func(o *server.Options) {
+			o.ServerName, o.JetStreamKey, o.JetStreamCipher = "one", key, server.ChaCha
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		s.Start()
-		if !s.ReadyForConnections(20 * time.Second) {
-			t.Fatal("the server does not start")
+		return func() {
+			if err := s.Stop(); err != nil {
+				t.Error(err)
+			}
 		}
-		return func() { s.Shutdown(); s.WaitForShutdown() }
 	}
 	stop := start("right")
 	defer func() { stop() }()

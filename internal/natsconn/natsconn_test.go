@@ -165,7 +165,7 @@ func TestDial_ReadsSecretsAgainForEachConnection(t *testing.T) {
 				t.Fatal(err)
 			}
 			secret.Store("new")
-			start(0)
+			start(first.Port())
 			testenv.Eventually(t, "the connection to come back with the new secret", nc.IsConnected)
 		})
 	}

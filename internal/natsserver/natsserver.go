@@ -11,7 +11,9 @@ import (
 	"net"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -21,6 +23,7 @@ import (
 
 const (
 	startTimeout = 60 * time.Second
+	portTimeout  = 2 * time.Second
 
 	// These files are in the data directory, beside the store.
 	lockFile = "nats.lock"
@@ -121,7 +124,20 @@ func newOptions(dir string, port int, tune []func(*server.Options)) server.Optio
 }
 
 // run starts a server that passes its log lines to write, and waits until it accepts connections.
+//
+// It retries briefly if the port is in use. A child process has a copy of every socket between fork and exec, so a socket
+// that this process has just closed may still be listening.
 func run(options server.Options, write func(slog.Level, string)) (*server.Server, error) {
+	for deadline := time.Now().Add(portTimeout); ; {
+		// No sleep is needed between attempts: runOnce waits at least 100 ms before it reports that the port is in use.
+		s, err := runOnce(options, write)
+		if err == nil || !strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) || time.Now().After(deadline) {
+			return s, err
+		}
+	}
+}
+
+func runOnce(options server.Options, write func(slog.Level, string)) (*server.Server, error) {
 	s, err := server.NewServer(&options)
 	if err != nil {
 		return nil, err
