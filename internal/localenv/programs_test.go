@@ -3,6 +3,7 @@ package localenv
 import (
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 )
 
@@ -47,6 +48,10 @@ func install(t *testing.T, bin, version string) {
 		t.Fatal(err)
 	}
 	script := "#!/bin/sh\necho 'postgres (PostgreSQL) " + version + ".4'\n"
+	// Block forks while the scripts are being written. A child process forked by another test would inherit the open
+	// file, and running the script could then fail with "text file busy".
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
 	for _, program := range []string{"postgres", "initdb"} {
 		if err := os.WriteFile(filepath.Join(bin, program), []byte(script), 0o755); err != nil {
 			t.Fatal(err)
