@@ -7,8 +7,8 @@
 # To use your own handlers, list them in jetbox.yaml, and run "docker compose restart worker" after each change.
 # The password is not secret, so all ports are bound to the loopback interface. Do not use this file in production.
 x-jetbox: &jetbox
-  build: .
   image: jetbox
+  pull_policy: never # the service migrate builds the image
   read_only: true
   cap_drop: [ALL]
   stop_grace_period: 30s # a worker may need 25 s to finish its jobs, and the default is 10 s
@@ -51,6 +51,7 @@ services:
 
   migrate:
     <<: *jetbox
+    build: . # only here, because Compose fails if several services build the same tag
     command: ["migrate", "up"]
     healthcheck: {disable: true}
     depends_on:

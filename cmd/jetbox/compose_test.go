@@ -18,6 +18,10 @@ import (
 type compose struct {
 	Services map[string]struct {
 		Restart     string
+		Image       string
+		Build       string
+		PullPolicy  string         `yaml:"pull_policy"`
+		DependsOn   map[string]any `yaml:"depends_on"`
 		Ports       []string
 		Environment map[string]string
 		Command     []string
@@ -49,6 +53,37 @@ func TestCompose_RestartsEachServerThatCrashesAndIsForThisMachineAlone(t *testin
 			if !strings.HasPrefix(port, "127.0.0.1:") {
 				t.Errorf("%s: others reach port %s, want this machine alone", name, port)
 			}
+		}
+	}
+}
+
+func TestCompose_BuildsTheImageOnceAndNeverPullsIt(t *testing.T) {
+	t.Parallel()
+	for name, s := range readCompose(t).Services {
+		if builds := s.Build != ""; builds != (name == "migrate") {
+			t.Errorf("%s has build %q, but only migrate should build the image", name, s.Build)
+		}
+		if s.Image == "jetbox" && (s.PullPolicy != "never" || name != "migrate" && s.DependsOn["migrate"] == nil) {
+			t.Errorf("%s has pull_policy %q and depends on %v, want never and migrate", name, s.PullPolicy, s.DependsOn)
+		}
+	}
+}
+
+func TestImage_HasADataDirectoryThatItsUserOwns(t *testing.T) {
+	t.Parallel()
+	for _, recipe := range []string{"Dockerfile", "deploy/images.hcl"} {
+		text, err := os.ReadFile("../../" + recipe)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, image, _ := strings.Cut(string(text), "FROM scratch")
+		for _, want := range []string{"--chown=65532:65532 /jetbox-data /jetbox-data\n", "ENV JETBOX_DATA_DIR=/jetbox-data\n", "USER 65532:65532\n"} {
+			if !strings.Contains(image, want) {
+				t.Errorf("%s lacks %q", recipe, want)
+			}
+		}
+		if strings.Contains(image, "WORKDIR") {
+			t.Errorf("%s changes the working directory, so jetbox would not find /jetbox.yaml", recipe)
 		}
 	}
 }
