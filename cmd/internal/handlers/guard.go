@@ -13,8 +13,8 @@ import (
 
 // guard decides which addresses may be dialled. The operator chose the URL, but the owner of its name could point that at
 // this machine, or at the cloud's metadata service, which hands out credentials. So link-local, metadata and multicast
-// addresses are never dialled. Loopback and private ones are if the URL itself says so (localhost, an address, a name
-// inside a cluster), or if the operator allows it.
+// addresses are never dialled, except for podmanHost, which counts as private. Loopback and private addresses are dialled if the
+// URL itself says so (localhost, an address, a name inside a cluster), or if the operator allows it.
 type guard struct{ private bool }
 
 func (g guard) transport() *http.Transport {
@@ -48,10 +48,10 @@ func (g guard) check(a netip.Addr) error {
 		a = netip.AddrFrom4([4]byte(b[12:]))
 	}
 	switch {
-	case a.IsLinkLocalUnicast(), a.IsMulticast(), a.IsUnspecified(),
+	case a.IsLinkLocalUnicast() && a != podmanHost, a.IsMulticast(), a.IsUnspecified(),
 		slices.ContainsFunc(metadata, func(p netip.Prefix) bool { return p.Contains(a) }):
 		return fmt.Errorf("refusing to connect to %s: it is a link-local, multicast or cloud metadata address", a)
-	case !g.private && (a.IsLoopback() || a.IsPrivate() || carrierNAT.Contains(a)):
+	case !g.private && (a.IsLoopback() || a.IsPrivate() || carrierNAT.Contains(a) || a == podmanHost):
 		return fmt.Errorf("refusing to connect to %s: the URL has a public host name that resolves to a private address; if that is intended, set allow_private: true", a)
 	}
 	return nil
@@ -60,6 +60,8 @@ func (g guard) check(a netip.Addr) error {
 var (
 	nat64      = netip.MustParsePrefix("64:ff9b::/96") // where a network without IPv4 reaches it
 	carrierNAT = netip.MustParsePrefix("100.64.0.0/10")
+	// podmanHost is the address of host.containers.internal in a container of rootless Podman.
+	podmanHost = netip.MustParseAddr("169.254.1.2")
 	// metadata are services of clouds that are not link-local: AWS and Google by IPv6, Alibaba, Oracle, Azure.
 	metadata = []netip.Prefix{
 		netip.MustParsePrefix("fd00:ec2::/32"), netip.MustParsePrefix("fd20:ce::254/128"),

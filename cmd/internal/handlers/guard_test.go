@@ -22,6 +22,9 @@ func TestGuard_DialsNoMetadataAndNothingPrivateUnsaid(t *testing.T) {
 		"192.168.1.1":              {false, true},
 		"100.64.0.1":               {false, true},
 		"fd12::1":                  {false, true},
+		"169.254.1.2":              {false, true}, // the host of a Podman container
+		"169.254.1.3":              {},
+		"169.254.170.2":            {},
 		"169.254.169.254":          {},
 		"::ffff:169.254.169.254":   {},
 		"fe80::1":                  {},
@@ -58,7 +61,8 @@ func TestSaysPrivate_TrustsNamesThatNobodyOutsideDecides(t *testing.T) {
 	for host, want := range map[string]bool{
 		"localhost": true, "billing": true, "127.0.0.1": true, "::1": true, "10.0.0.1": true, "app.localhost": true,
 		"billing.shop.svc": true, "billing.shop.svc.cluster.local": true, "host.docker.internal": true, "BILLING": true,
-		"localtest.me": false, "billing.example.com": false, "0x7f.1": false, "local.example.com": false,
+		"host.containers.internal": true,
+		"localtest.me":             false, "billing.example.com": false, "0x7f.1": false, "local.example.com": false,
 		"billing.example.com.": false,
 	} {
 		if got := saysPrivate(host); got != want {
