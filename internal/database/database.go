@@ -109,7 +109,7 @@ func Ping(ctx context.Context, conn *pgx.Conn) error {
 	return errors.Join(p.Sync(), p.Close())
 }
 
-// Code returns the SQLSTATE of a Postgres error, or "" for any other error. For a PgBouncer error, it returns the code that Postgres
+// Code returns the SQLSTATE of a Postgres error, or "" for any other error. For a pooler's error, it returns the code that Postgres
 // uses in the same situation.
 func Code(err error) string {
 	e, ok := errors.AsType[*pgconn.PgError](err)

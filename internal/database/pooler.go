@@ -18,11 +18,13 @@ var ErrPooler = errors.New("the database URL points to a connection pooler in tr
 	"but the relay and migrations need a session of their own: use a URL that points directly to Postgres, or to a pooler in session mode " +
 	"(set DATABASE_URL, or the option url of the packages for Node and Python)")
 
-// isFromPooler reports whether e comes from PgBouncer, which uses one code for all of its errors. Unlike PgBouncer, Postgres also names the
-// routine that raised an error.
-func isFromPooler(e *pgconn.PgError) bool { return e.Code == "08P01" && e.Routine == "" }
+// isFromPooler reports whether e comes from PgBouncer, which uses the code 08P01 for all of its errors, or from Supabase's Supavisor, which
+// uses XX000. Unlike them, Postgres also names the routine that raised an error.
+func isFromPooler(e *pgconn.PgError) bool {
+	return (e.Code == "08P01" || e.Code == "XX000") && e.Routine == ""
+}
 
-// poolerErrors maps PgBouncer's messages, which are never translated, to the codes of Postgres.
+// poolerErrors maps the poolers' messages, which are never translated, to the codes of Postgres.
 var poolerErrors = []struct {
 	code    string
 	message *regexp.Regexp
@@ -30,6 +32,9 @@ var poolerErrors = []struct {
 	{"53300", regexp.MustCompile(`no more connections allowed|connections exceeded|query_wait_timeout|too many (clients|connections)|remaining connection slots`)},
 	{"57P03", regexp.MustCompile(`cannot connect|login has been failing|client_login_timeout|server down|shutting down|database system is|does not allow connections|is disabled`)},
 	{"57P01", regexp.MustCompile(`server conn crashed|connect (failed|timeout)|terminating connection`)},
+	// Supavisor:
+	{"53300", regexp.MustCompile(`(?i)max (clients|client connections|pools count) reached|(unable|failed) to check out (a )?connection`)},
+	{"57P01", regexp.MustCompile(`connection to database closed|DbHandler exited`)},
 }
 
 const (

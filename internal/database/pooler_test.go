@@ -188,3 +188,24 @@ func TestCode_TranslatesOnlyTheOutagesOfAPooler(t *testing.T) {
 		t.Error("a statement whose parameters Postgres has rejected is not stale")
 	}
 }
+
+func TestCode_TranslatesOnlyTheOutagesOfSupavisor(t *testing.T) {
+	t.Parallel()
+	for message, want := range map[string]string{
+		"(EMAXCONNSESSION) max clients reached in session mode - max clients are limited to pool_size: 15":  "53300",
+		"MaxClientsInSessionMode: max clients reached":                                                      "53300",
+		"(EMAXCONN) max client connections reached, limit: 200":                                             "53300",
+		"Max client connections reached":                                                                    "53300",
+		"(EMAXPOOLSREACHED) max pools count reached":                                                        "53300",
+		"(ECHECKOUTTIMEOUT) unable to check out connection from the pool after 60000ms in Transaction mode": "53300",
+		"(EDBHANDLEREXITED) connection to database closed":                                                  "57P01",
+		"(ENOTFOUND) tenant/user app.x not found":                                                           "XX000",
+	} {
+		if got := database.Code(&pgconn.PgError{Code: "XX000", Message: message}); got != want {
+			t.Errorf("%q has the code %s, want %s", message, got, want)
+		}
+	}
+	if database.IsOutOfConnections(&pgconn.PgError{Code: "XX000", Message: "max clients reached", Routine: "exec_stmt_raise"}) {
+		t.Error("an error that a function has raised counts as a full pooler")
+	}
+}
