@@ -108,6 +108,7 @@ func (f daemonFlags) readFlags(w console) *settings {
 	s.note(err)
 	s.nats, err = f.natsFlags.config(s.env)
 	s.note(err)
+	s.nats.WarnOfOpenSecrets(s.log)
 	return s
 }
 

@@ -45,6 +45,7 @@ func (s *settings) otherNATS(entry config.Subscription) (dial outbox.Dialer, api
 		}
 	}
 	server, err := natsFlags{}.config(env)
+	server.WarnOfOpenSecrets(s.log)
 	if err != nil {
 		s.note(fmt.Errorf("subscription to stream %s: %s", entry.Stream, strings.ReplaceAll(err.Error(), "NATS_", prefix+"NATS_")))
 	} else if server.URL == "" {

@@ -17,6 +17,7 @@ import (
 	"net/url"
 	"os"
 	"regexp"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -52,12 +53,24 @@ func (c Config) Validate() error {
 		checkURL(c.url()),
 		c.checkPairs(),
 		c.checkJetStream(),
-		checkFile("NATS_CREDS", c.Creds, true),
-		checkFile("NATS_NKEY", c.NKey, true),
-		checkFile("NATS_CA", c.CA, false),
-		checkFile("NATS_CERT", c.Cert, false),
-		checkFile("NATS_KEY", c.Key, true),
+		checkFile("NATS_CREDS", c.Creds),
+		checkFile("NATS_NKEY", c.NKey),
+		checkFile("NATS_CA", c.CA),
+		checkFile("NATS_CERT", c.Cert),
+		checkFile("NATS_KEY", c.Key),
 	)
+}
+
+// WarnOfOpenSecrets logs each secret file that other users can access. That is not an error, because Docker and Kubernetes
+// mount secrets with the modes 0444 and 0644. Windows has no such modes.
+func (c Config) WarnOfOpenSecrets(log *slog.Logger) {
+	for _, path := range []string{c.Creds, c.NKey, c.Key} {
+		// Validate reports a file that is missing.
+		if info, err := os.Stat(path); err == nil && info.Mode().Perm()&0o037 != 0 && runtime.GOOS != "windows" {
+			log.Warn("other users can access a secret file for NATS: restrict it with chmod 600, unless it is mounted in a container with only one user",
+				slog.String("file", path), slog.String("mode", fmt.Sprintf("%04o", info.Mode().Perm())))
+		}
+	}
 }
 
 // Dial connects, or says why not. Name is for the server's monitoring. Replies come to subjects under inboxPrefix, so
@@ -277,8 +290,8 @@ func parse(server string) (*url.URL, error) {
 	return u, err
 }
 
-// checkFile refuses a secret that everyone may read. The group may: Kubernetes mounts secrets so.
-func checkFile(name, path string, secret bool) error {
+// checkFile returns an error if path is set but is not a file.
+func checkFile(name, path string) error {
 	if path == "" {
 		return nil
 	}
@@ -288,9 +301,6 @@ func checkFile(name, path string, secret bool) error {
 		return fmt.Errorf("%s: %w", name, err)
 	case info.IsDir():
 		return fmt.Errorf("%s: %s is a directory, expected a file", name, path)
-	case secret && info.Mode().Perm()&0o037 != 0:
-		return fmt.Errorf("%s: %s has mode %04o, so others can read the secret: chmod 600 %s",
-			name, path, info.Mode().Perm(), path)
 	}
 	return nil
 }

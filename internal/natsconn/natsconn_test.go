@@ -58,6 +58,20 @@ func TestValidate_AcceptsWhatTheNATSCLIDoes(t *testing.T) {
 	}
 }
 
+func TestWarnOfOpenSecrets_WarnsOfFilesThatValidateAccepts(t *testing.T) {
+	t.Parallel()
+	for mode, warns := range map[os.FileMode]bool{0o600: false, 0o440: false, 0o444: true, 0o644: true} {
+		path := file(t, mode)
+		for _, c := range []natsconn.Config{{Creds: path}, {NKey: path}, {Key: path, Cert: file(t, 0o644), CA: file(t, 0o644)}} {
+			var log strings.Builder
+			c.WarnOfOpenSecrets(slog.New(slog.NewTextHandler(&log, nil)))
+			if err := c.Validate(); err != nil || (log.Len() > 0) != warns || strings.Contains(log.String(), path) != warns {
+				t.Errorf("mode %04o: Validate = %v and the log is %q, want no error and a warning: %v", mode, err, &log, warns)
+			}
+		}
+	}
+}
+
 func TestValidate_NamesTheMistake(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
@@ -72,8 +86,7 @@ func TestValidate_NamesTheMistake(t *testing.T) {
 		"no such port":      {natsconn.Config{URL: "nats://a:42222222"}, "server 1 is not a host and a port"},
 		"missing file":      {natsconn.Config{Creds: "/nowhere/at.all"}, "NATS_CREDS: stat /nowhere/at.all"},
 		"directory":         {natsconn.Config{CA: os.TempDir()}, "is a directory"},
-		"open secret":       {natsconn.Config{Creds: file(t, 0o644)}, "has mode 0644, so others can read the secret: chmod 600 "},
-		"open key":          {natsconn.Config{Cert: file(t, 0o644), Key: file(t, 0o604)}, "NATS_KEY: "},
+		"missing key":       {natsconn.Config{Cert: file(t, 0o644), Key: "/nowhere"}, "NATS_KEY: "},
 		"two log-ins":       {natsconn.Config{User: "u", Token: "t"}, "NATS_USER and NATS_TOKEN are set"},
 		"password alone":    {natsconn.Config{Password: "p"}, "NATS_PASSWORD is set without NATS_USER"},
 		"certificate alone": {natsconn.Config{Cert: file(t, 0o600)}, "NATS_CERT and NATS_KEY must be used together"},
