@@ -27,19 +27,20 @@ var (
 func connectionString(text string) (string, error) {
 	text = typed.Unquote(text)
 	scheme, rest, isURL := strings.Cut(text, "://")
-	if !isURL {
+	if !isURL || keyword.MatchString(scheme) { // the value of a keyword may contain :// too
 		if text != "" && !keyword.MatchString(text) {
 			return "", errNoURL
 		}
 		return text, nil
 	}
-	if s := strings.ToLower(scheme); s != "postgres" && s != "postgresql" {
-		if otherScheme.MatchString(s) {
-			return "", fmt.Errorf("begins with %s://, which is specific to another library: use postgres:// instead", s)
+	scheme = strings.ToLower(scheme)
+	if !ownScheme.MatchString(scheme) {
+		if otherScheme.MatchString(scheme) {
+			return "", fmt.Errorf("begins with %s://, which is specific to another library: use postgres:// instead", scheme)
 		}
 		return "", errNoURL
 	}
-	settings, err := readURL(rest)
+	settings, err := readURL(rest, strings.Contains(scheme, "+"))
 	if err != nil {
 		return "", err
 	}
@@ -54,13 +55,15 @@ var (
 	// keyword finds one of those that a connection string without a URL has.
 	keyword = regexp.MustCompile(`(^|\s)(host|hostaddr|port|dbname|database|user|password|passfile|service|servicefile|ssl[a-z]+|options|` +
 		`application_name|connect_timeout|target_session_attrs|pool_[a-z_]+)\s*=`)
-	// otherScheme is what SQLAlchemy, Django, Rails and JDBC write before ://.
+	// ownScheme matches the schemes that jetbox accepts. SQLAlchemy appends the name of a driver, as in postgresql+asyncpg.
+	ownScheme = regexp.MustCompile(`^postgres(ql)?(\+[a-z0-9_]+)?$`)
+	// otherScheme is what Django, Rails and JDBC write before ://.
 	otherScheme = regexp.MustCompile(`^(jdbc:)?(postgres|postgresql|postgis|cockroachdb|psql|pg|pgsql)(\+[a-z0-9]{1,12})?$`)
 	escaped     = strings.NewReplacer(`\`, `\\`, `'`, `\'`)
 )
 
-// readURL reads what follows postgres://.
-func readURL(rest string) (map[string]string, error) {
+// readURL reads what follows postgres://. sqlalchemy is true if the scheme names a driver.
+func readURL(rest string, sqlalchemy bool) (map[string]string, error) {
 	settings := map[string]string{}
 	authority, rest := cutUser(rest)
 	if authority != nil {
@@ -82,12 +85,12 @@ func readURL(rest string) (map[string]string, error) {
 			delete(settings, name)
 		}
 	}
-	return settings, readQuery(query, authority != nil, settings)
+	return settings, readQuery(query, authority != nil, sqlalchemy, settings)
 }
 
 // cutUser cuts at the @ before the host. psql takes the first one, and no host has one: so a password may have some.
 func cutUser(rest string) (user *string, host string) {
-	end := strings.IndexByte(rest+"/", '/')
+	end := strings.IndexByte(strings.ReplaceAll(rest, "://", ":::")+"/", '/') // only a password can contain ://
 	first := strings.IndexByte(rest[:end], '@')
 	if first < 0 {
 		return nil, rest
@@ -118,9 +121,15 @@ func cutPorts(list string) (hosts, ports string) {
 
 var parameter = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.]*$`)
 
-func readQuery(query string, hasUser bool, settings map[string]string) error {
+// sslModes lists the values of sslmode from the weakest to the strictest.
+var sslModes = []string{"disable", "allow", "prefer", "require", "verify-ca", "verify-full"}
+
+func readQuery(query string, hasUser, sqlalchemy bool, settings map[string]string) error {
 	if query == "" {
 		return nil
+	}
+	if sqlalchemy {
+		query = strings.ReplaceAll(query, "+", "%20")
 	}
 	for pair := range strings.SplitSeq(query, "&") {
 		name, value, ok := strings.Cut(pair, "=")
@@ -128,8 +137,15 @@ func readQuery(query string, hasUser bool, settings map[string]string) error {
 		if !ok || err != nil || !parameter.MatchString(name) || !hasUser && name != "user" && name != "password" && strings.Contains(value, "@") {
 			return errEncode // a question mark in the password
 		}
+		if sqlalchemy && name == "ssl" && (value == "1" || strings.EqualFold(value, "true")) {
+			value = "verify-full" // with ssl=True, asyncpg verifies the certificate and the host name
+		}
+		mayWeaken := name == "sslmode" && !sqlalchemy // as in psql, the last sslmode applies
 		if name, value, err = translate(name, value); err != nil {
 			return err
+		}
+		if name == "sslmode" && !mayWeaken && slices.Index(sslModes, value) < slices.Index(sslModes, settings[name]) {
+			continue
 		}
 		if name != "" {
 			settings[name] = value
@@ -143,6 +159,8 @@ func translate(name, value string) (string, string, error) {
 	switch name {
 	case "schema", "currentSchema": // Prisma, JDBC
 		return "search_path", value, nil
+	case "unix_sock": // pg8000
+		return "host", strings.TrimSuffix(value, "/.s.PGSQL.5432"), nil
 	case "ApplicationName":
 		return "application_name", value, nil
 	case "pgbouncer": // Prisma, Supabase
@@ -152,7 +170,7 @@ func translate(name, value string) (string, string, error) {
 		return "", "", nil
 	case "ssl", "ssl_require": // node-postgres, asyncpg, JDBC, Django
 		mode, ok := map[string]string{"true": "require", "True": "require", "1": "require", "no-verify": "require", "false": "disable", "False": "disable", "0": "disable"}[value]
-		if slices.Contains([]string{"disable", "allow", "prefer", "require", "verify-ca", "verify-full"}, value) {
+		if value = strings.ReplaceAll(value, "verify_", "verify-"); slices.Contains(sslModes, value) {
 			mode, ok = value, true
 		}
 		if !ok {
@@ -166,9 +184,10 @@ func translate(name, value string) (string, string, error) {
 			return "", "", errors.New("has gssencmode=require, but jetbox does not support GSSAPI encryption: use sslmode=require or sslmode=verify-full")
 		}
 		return "", "", nil
-	case "sslaccept", "sslidentity", "sslfactory":
+	case "sslaccept", "sslidentity", "sslfactory", "ssl_context", "direct_tls":
 		return "", "", fmt.Errorf("has the parameter %s, which is specific to another library: use sslmode, sslrootcert, sslcert and sslkey, as with psql", name)
 	case "connection_limit", "pool_timeout", "socket_timeout", "statement_cache_size", "prepared_statement_cache_size", // Prisma, asyncpg
+		"async_fallback", "command_timeout", "prepare_threshold", // SQLAlchemy's drivers
 		"pool", "prepared_statements", "checkout_timeout", "reaping_frequency", "encoding", // Rails
 		"conn_max_age", "conn_health_checks", "pool_size", "max_overflow", "uselibpqcompat": // Django, SQLAlchemy, node-postgres
 		return "", "", nil

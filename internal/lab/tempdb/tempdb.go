@@ -133,7 +133,7 @@ func (d *Database) DSN(settings ...string) string {
 // with returns dsn with the given pairs of name and value applied. The dsn may be a URL or a libpq keyword/value string.
 func with(dsn string, settings []string) string {
 	u, err := url.Parse(dsn)
-	if err != nil || !strings.Contains(dsn, "://") {
+	if err != nil || u.Scheme == "" {
 		for pair := range slices.Chunk(settings, 2) {
 			dsn += " " + pair[0] + "='" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(pair[1]) + "'"
 		}
