@@ -142,6 +142,7 @@ type brokerReport struct {
 	Waiting  uint64 `json:"waiting"`
 	Paused   bool   `json:"paused"`
 	Error    string `json:"error,omitempty"`
+	isBusy   bool
 }
 
 // report returns the consumer's state in NATS. It records errors in the result instead of failing, because the state in
@@ -169,7 +170,7 @@ func (r *brokerReport) complete(f holdups.Facts) {
 	r.Paused = r.Paused || f.HasPause(r.Stream, r.Consumer)
 	for _, c := range f.Consumers() {
 		if c.Stream == r.Stream && c.Name == r.Consumer {
-			r.Waiting = uint64(c.Waiting)
+			r.Waiting, r.isBusy = uint64(f.WaitingFor(c)), f.IsBusy(c)
 		}
 	}
 }
@@ -199,6 +200,8 @@ func (r brokerReport) workers(jobs holdups.Activity) string {
 		state = "paused"
 	case r.Requests > 0:
 		state = "listening"
+	case r.isBusy:
+		state = "busy"
 	case r.InFlight > 0:
 		state = "not requesting messages"
 	}

@@ -116,6 +116,7 @@ type Consumer struct {
 	Queue        string        // the name of the queue that the consumer implements
 	Subjects     []string      // if empty, the consumer receives all subjects
 	Waiting      int64         // messages that have not been delivered yet, including reserved jobs
+	Reserved     int64         // the part of Waiting that stays in the outbox until the queue has room
 	InHand       int64         // unacknowledged messages, including those waiting for a retry
 	Asks         bool          // a worker is waiting for messages
 	Quiet        time.Duration // the time since the last delivery or acknowledgement

@@ -124,7 +124,7 @@ func (f Facts) relay(jobs []Holdup) []Holdup {
 		h = f.outage(RelayPaused, "The relay is paused"+f.until(*o.PausedUntil)+".", "Resume it with", "jetbox resume relay")
 		h.Why += choose(len(f.Subjects) > 0, " Jobs that are waiting for their turn are not released.", "") +
 			choose(errors.Is(f.away, locate.ErrPaused), " Published jobs are waiting too, because the embedded NATS server was stopped during the pause.", "")
-		return []Holdup{h}
+		return []Holdup{f.withWithheld(h)}
 	case o.Leader != "" && (f.NATS == "" || f.relayLacksPostgres()) && d.Details.Trouble != "" && !f.hasUnusableStream():
 		h.Check, h.What = RelayTrouble, "The relay cannot publish."
 	case f.ReadOnly != "" && !f.Standby && slices.ContainsFunc(jobs, blamesWorker), o.Leader == "" && (f.Standby || f.ReadOnly != ""):
@@ -138,7 +138,7 @@ func (f Facts) relay(jobs []Holdup) []Holdup {
 			h.Next, h.Command = "Check NATS first, because a relay cannot become the leader without it", ""
 		}
 	}
-	return []Holdup{withReport(h, d)}
+	return []Holdup{withReport(f.withWithheld(h), d)}
 }
 
 // outage returns a problem that keeps jobs in the outbox.

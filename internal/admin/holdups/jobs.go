@@ -153,7 +153,12 @@ func (f Facts) lacksHandler(s subject) bool {
 // isIdle reports whether c has unacknowledged messages, but has neither run nor finished any for several seconds.
 func (f Facts) isIdle(c Consumer) bool {
 	return c.InHand > 0 && c.Stands >= lasting && !slices.Contains(f.Busy, c.Name) &&
-		!slices.ContainsFunc(f.Activity, func(a Activity) bool { return a.PerSecond > 0 && c.Takes(a.Subject) })
+		!slices.ContainsFunc(f.Activity, func(a Activity) bool { return a.PerSecond+a.Expiring > 0 && c.Takes(a.Subject) })
+}
+
+// IsBusy reports whether a worker of c is running jobs, or has just received or finished some. Such a worker may have no room for more.
+func (f Facts) IsBusy(c Consumer) bool {
+	return c.InHand > 0 && (c.Quiet < lasting || slices.ContainsFunc(f.Activity, func(a Activity) bool { return a.Running > 0 && c.Takes(a.Subject) }))
 }
 
 // withWorkerReports refines h, whose advice is to start a worker, with what the workers' heartbeats say about s.

@@ -133,6 +133,8 @@ func (s Status) processing(f holdups.Facts) Next {
 		return s.untilTaken(busy, f)
 	case value(s.Attempts) > 0:
 		return s.attempt(f)
+	case f.Outbox.PausedUntil != nil && c.Reserved > 0 && c.Waiting+c.InHand == c.Reserved: // only the relay can refill the queue
+		return Next{"the relay to be resumed", ending(f, *f.Outbox.PausedUntil)}
 	case c.Waiting == 0 && slices.Contains(f.Busy, c.Name): // a worker has prefetched the message
 		return Next{For: "a running job that has the same key or occupies a slot of consumer " + c.Name}
 	}
