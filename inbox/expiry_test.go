@@ -100,6 +100,33 @@ func TestExpiry_DoesNotOverrideACommittedAnswer(t *testing.T) {
 	})
 }
 
+func TestExpiry_EndsAJobWhoseLastAttemptFailsAfterIt(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	e.startReady(e.db, e.config(), inbox.Handle(e.subject("code"), func(_ context.Context, m inbox.Message[[]byte]) (none, error) {
+		time.Sleep(time.Until(m.ExpiresAt))
+		return none{}, inbox.Permanent(errTest)
+	}).OnDead(e.subject("dead")))
+	id := e.publish("code", `{}`, expiringAt(time.Now().Add(3*time.Second)))
+	e.eventuallyCount(1, expiredSQL)
+	contains(t, "the job's errors", query[string](e, `SELECT errors::text FROM jetbox.job_status(ARRAY[$1::uuid]) WHERE attempts = 1`, id), errTest.Error())
+	e.wantCount(0, "next steps", `SELECT count(*) FROM jetbox.outbox`)
+	e.wantNoTrace()
+}
+
+func TestExpiry_EndsAJobThatHasWaitedTooLongForAHandler(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	cfg := e.withQueues()
+	cfg.UnhandledTimeout = time.Second
+	e.join(cfg, e.effect("echo"))
+	e.publish("ecko", "", expiringAt(time.Now()))
+	e.eventuallyCount(1, expiredSQL)
+	e.wantNoTrace()
+}
+
 func TestRecovery_KeepsTheFirstAndTheLastNineErrors(t *testing.T) {
 	t.Parallel()
 	withEachKind(t, func(e *env, handle func(string, func() error) inbox.Handler) {

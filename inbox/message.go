@@ -34,6 +34,9 @@ type Message[T any] struct {
 	// EnqueuedAt is when the job was enqueued or, if it was scheduled, when it was due. A next step has the time of its predecessor. It is
 	// zero if the ID is not a UUIDv7 and there is no header Scheduled-At.
 	EnqueuedAt time.Time
+	// ExpiresAt is the time after which no attempt starts, or zero. It is also in the header Job-Expires-At, so a job that is enqueued
+	// with all of these Headers expires at the same time.
+	ExpiresAt time.Time
 
 	consumer string
 }
@@ -49,7 +52,7 @@ func newMessage[T any](d *delivery.Delivery) (Message[T], error) {
 	return Message[T]{
 		ID: d.Env.ID, Subject: d.Subject(), Key: d.Env.Key, Headers: http.Header(d.Env.Headers).Clone(),
 		ContentType: p.ContentType, Payload: payload,
-		Attempt: d.Attempt, Cursor: d.Cursor, StoredAt: d.Meta.Timestamp, EnqueuedAt: d.DueAt(), consumer: d.Worker(),
+		Attempt: d.Attempt, Cursor: d.Cursor, StoredAt: d.Meta.Timestamp, EnqueuedAt: d.DueAt(), ExpiresAt: d.ExpiresAt(), consumer: d.Worker(),
 	}, err
 }
 

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/history"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
 	"github.com/jetboxhq/jetbox/internal/streamplan"
 	"github.com/jetboxhq/jetbox/internal/streams"
@@ -47,6 +48,8 @@ type leader struct {
 	paused     bool   // which the log has said
 	sharedWith string // the last leader for which writeAsStandby has finished
 	tried      bool   // the streams have the settings that are declared
+
+	expiries history.Expiries // the expired jobs that have not been logged yet
 
 	uncovered chan struct{} // the BRIN lacks rows
 	waiting   chan struct{} // messages were recorded that wait for their turn
@@ -161,6 +164,8 @@ func (l *leader) connect(ctx context.Context, role string, params map[string]str
 	if err != nil {
 		return nil, err
 	}
+	db = db.Copy()
+	db.OnNotice = l.noticeExpiry(db.OnNotice)
 	return postgres.Connect(ctx, db, role, params)
 }
 
@@ -279,6 +284,7 @@ func (l *leader) Run(ctx context.Context) error {
 	if l.cfg.Lead != nil {
 		g.Go(func() error { return l.cfg.Lead(beating, l.lease.Epoch) })
 	}
+	g.Go(func() error { return l.logExpiries(beating) })
 	g.Go(func() error { return l.watch(beating) })
 	g.Go(func() error { return natsconn.Watch(beating, l.nc) })
 	g.Go(func() error { return wait.Silence(beating, "Postgres", l.lease.Ping) })

@@ -90,6 +90,13 @@ func (c scheduleMoveCommand) Run(ctx context.Context, w console) error {
 		} else if err != nil {
 			return err
 		}
+		expires, err := database.Value[*time.Time](ctx, conn, "read the expiry time of the moved job", `SELECT jetbox.expiry_time($1)`, c.ID)
+		if err != nil {
+			return err
+		}
+		if expires != nil && !expires.After(at) {
+			_, _ = fmt.Fprintf(w.stderr, "warning: the job expires at %s, before it is due, so it will not run unless you move it to an earlier time\n", clock(expires))
+		}
 		return c.say(w, map[string]any{"moved": c.ID, "run_at": at}, fmt.Sprintf("moved: %s, to %s", c.ID, clock(&at)))
 	})
 }

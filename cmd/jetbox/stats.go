@@ -32,9 +32,9 @@ func (c statsCommand) Run(ctx context.Context, w console) error {
 		if err != nil {
 			return err
 		}
-		return show(c.outputFlags, w, "HANDLER\tDONE\tFAILED\tDEAD\tPEAK BACKLOG\tWAIT P50\tWAIT P95\tRUN P50\tRUN P95", totals, func(f history.Figures) string {
-			return fmt.Sprintf("%s\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s", cmp.Or(harmless(f.Handler), "(all)"), f.Done, f.Failed, f.Dead, f.Backlog,
-				words.Seconds(f.WaitP50), words.Seconds(f.WaitP95), words.Seconds(f.RunP50), words.Seconds(f.RunP95))
+		return show(c.outputFlags, w, "HANDLER\tDONE\tFAILED\tDEAD\tPEAK BACKLOG\tWAIT P50\tWAIT P95\tRUN P50\tRUN P95\tEXPIRED", totals, func(f history.Figures) string {
+			return fmt.Sprintf("%s\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s\t%d", cmp.Or(harmless(f.Handler), "(all)"), f.Done, f.Failed, f.Dead, f.Backlog,
+				words.Seconds(f.WaitP50), words.Seconds(f.WaitP95), words.Seconds(f.RunP50), words.Seconds(f.RunP95), f.Expired)
 		})
 	})
 }

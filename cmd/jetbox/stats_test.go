@@ -19,7 +19,7 @@ func TestStats_PrintsEachHandlerOfThePeriod(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const want = "(all) 7 2 1 5 - - - - jobs.new 7 0 0 0 - - 2.8 ms 3.9 ms"
+	const want = "(all) 7 2 1 5 - - - - 0 jobs.new 7 0 0 0 - - 2.8 ms 3.9 ms 0"
 	if got := strings.Join(strings.Fields(succeed(t, i.with(nil), "stats")), " "); !strings.HasSuffix(got, want) {
 		t.Errorf("stats = %q, want %q", got, want)
 	}

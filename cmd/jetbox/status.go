@@ -47,6 +47,8 @@ type statusReport struct {
 	Subscriptions []outbox.SubscriptionStatus `json:"subscriptions"`
 	Queues        []queueReport               `json:"queues"`    // empty unless jetbox.yaml has several queues
 	Processes     []fleet.Process             `json:"processes"` // empty with an external NATS
+
+	Incomplete bool `json:"jobs_incomplete"` // more jobs are waiting than were counted
 }
 
 // most is how many messages at work, and how many schedules, status shows.
@@ -63,6 +65,7 @@ type consumerReport struct {
 	ProcessedPerSecond float64 `json:"processed_per_second"` // the last minute's mean
 	Retrying           int64   `json:"retrying"`
 	DeadLetters        int64   `json:"dead_letters"`
+	Expired            int64   `json:"expired"`
 
 	NextAttemptAt *time.Time `json:"next_attempt_at,omitempty"` // the first one of those that are retried
 }
@@ -98,7 +101,7 @@ func (c statusCommand) once(ctx context.Context, w console, conn *pgx.Conn, plac
 	if err != nil {
 		return err
 	}
-	r, err := readStatus(ctx, conn, facts)
+	r, err := readStatus(ctx, conn, &facts)
 	if err != nil {
 		return err
 	}
@@ -123,15 +126,16 @@ func (c statusCommand) once(ctx context.Context, w console, conn *pgx.Conn, plac
 	return r.print(w.stdout, time.Now(), c.upDatabaseFlags, c.consumerFlags)
 }
 
-func readStatus(ctx context.Context, conn *pgx.Conn, f holdups.Facts) (statusReport, error) {
+// readStatus also sets f.Activity.
+func readStatus(ctx context.Context, conn *pgx.Conn, f *holdups.Facts) (statusReport, error) {
 	var errs [7]error
 	errs[5] = f.ReadActivity(ctx, conn)
 	r := statusReport{ // no list is null in JSON
 		Outbox: outboxReport{f.Outbox, f.Outbox.OldestPendingAge.Seconds()}, Inbox: []consumerReport{}, Queues: []queueReport{},
-		HoldUps: append([]holdups.Holdup{}, holdups.Find(f)...), Subjects: append([]holdups.SubjectStatus{}, f.Subjects...),
+		HoldUps: append([]holdups.Holdup{}, holdups.Find(*f)...), Subjects: append([]holdups.SubjectStatus{}, f.Subjects...),
 		Subscriptions: append([]outbox.SubscriptionStatus{}, f.Subscriptions...),
 	}
-	r.Jobs = f.Jobs()
+	r.Jobs, r.Incomplete = f.Jobs(), f.NATS != "" && f.Reserved() > 0
 	r.Repairs, errs[0] = operator.ReadRepairs(ctx, conn)
 	r.Schedules, errs[1] = operator.ListRepeating(ctx, conn, "", most)
 	r.AtWork, errs[2] = message.ListAtWork(ctx, conn, most)
@@ -140,7 +144,7 @@ func readStatus(ctx context.Context, conn *pgx.Conn, f holdups.Facts) (statusRep
 	in, err := inspect.ReadInboxStatus(ctx, conn)
 	r.Capped, errs[4] = in.Capped, err
 	for _, c := range in.Consumers {
-		r.Inbox = append(r.Inbox, consumerReport{c.Consumer, c.Processed, c.PerSecond, c.Retrying, c.Dead, c.NextAttempt})
+		r.Inbox = append(r.Inbox, consumerReport{c.Consumer, c.Processed, c.PerSecond, c.Retrying, c.Dead, c.Expired, c.NextAttempt})
 	}
 	return r, cmp.Or(errs[:]...)
 }
@@ -156,8 +160,7 @@ func (r statusReport) print(w io.Writer, now time.Time, f upDatabaseFlags, c con
 	}
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	for _, line := range [][2]string{
-		{"jobs", fmt.Sprintf("%s waiting, %s running, %s retrying, %s dead, %s done per second",
-			words.Number(r.Jobs.Waiting), words.Number(r.Jobs.Running), words.Number(r.Jobs.Retrying), words.Number(r.Jobs.Dead), words.Rate(r.Jobs.PerSecond))},
+		{"jobs", r.jobs()},
 		{"pending", count(o.Pending, o.Estimated)},
 		{"oldest pending", oldest},
 		{"scheduled", count(o.Scheduled, o.Scheduled >= inspect.CountedAtMost)},
@@ -178,8 +181,9 @@ func (r statusReport) print(w io.Writer, now time.Time, f upDatabaseFlags, c con
 	writeRows(table, "\nQUEUE\tCONSUMER\tWORKERS", r.Queues, func(q queueReport) string {
 		return q.Queue + "\t" + q.Consumer + "\t" + q.workers(r.Jobs)
 	})
-	writeRows(table, "\nCONSUMER\tPROCESSED\tPER SECOND (LAST MINUTE)\tRETRYING\tNEXT ATTEMPT\tDEAD LETTERS", r.Inbox, func(c consumerReport) string {
-		return fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%d", c.Consumer, count(c.Processed, r.Capped), words.Rate(c.ProcessedPerSecond), c.Retrying, clock(c.NextAttemptAt), c.DeadLetters)
+	writeRows(table, "\nCONSUMER\tPROCESSED\tPER SECOND (LAST MINUTE)\tRETRYING\tNEXT ATTEMPT\tDEAD LETTERS\tEXPIRED", r.Inbox, func(c consumerReport) string {
+		return fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%d\t%s", c.Consumer, count(c.Processed, r.Capped), words.Rate(c.ProcessedPerSecond), c.Retrying, clock(c.NextAttemptAt),
+			c.DeadLetters, count(c.Expired, r.Capped))
 	})
 	writeRows(table, "\n"+subscriptionsHeader, r.Subscriptions, subscriptionRow)
 	writeRows(table, "\nRUNNING\tSUBJECT\tDURATION\tATTEMPT\tWORKER\tPROGRESS", r.AtWork, func(a message.AtWork) string {
@@ -201,6 +205,20 @@ func (r statusReport) print(w io.Writer, now time.Time, f upDatabaseFlags, c con
 		return fmt.Sprintf("  %s %s\n    %s", harmless(h.What), harmless(h.Why), step(h, f, c))
 	})
 	return table.Flush()
+}
+
+// jobs summarizes the jobs by state.
+func (r statusReport) jobs() string {
+	j := r.Jobs
+	text := fmt.Sprintf("%s waiting, %s running, %s retrying, %s dead, %s done per second",
+		words.Number(j.Waiting), words.Number(j.Running), words.Number(j.Retrying), words.Number(j.Dead), words.Rate(j.PerSecond))
+	if j.Expiring > 0 {
+		text += ", " + words.Rate(j.Expiring) + " expired per second"
+	}
+	if r.Incomplete {
+		return "at least " + text + "; the number of jobs in NATS is unknown"
+	}
+	return text
 }
 
 func repaired(p operator.Repair) string {

@@ -25,6 +25,7 @@ type Figures struct {
 	WaitP95 *float64  `json:"wait_p95_seconds"`
 	RunP50  *float64  `json:"run_p50_seconds" doc:"The median duration of an attempt, or null if there was none"`
 	RunP95  *float64  `json:"run_p95_seconds"`
+	Expired int64     `json:"expired" doc:"Jobs that expired before they could finish"`
 }
 
 // Range is a period that ends now, divided into steps.
@@ -49,10 +50,11 @@ const sumSQL = `, bucket AS (
 	SELECT start, handler, i, sum(n) AS n FROM (SELECT start, handler, generate_series(1, cardinality(times)) AS i, unnest(times) AS n FROM chosen) b
 	GROUP BY start, handler, i
 )
-SELECT start AS at, handler, coalesce(done, 0) AS done, coalesce(failed, 0) AS failed, coalesce(dead, 0) AS dead, coalesce(backlog, 0) AS backlog,
-	jetbox.percentile(times, 'wait', 0.5) AS wait_p50, jetbox.percentile(times, 'wait', 0.95) AS wait_p95,
+SELECT start AS at, handler, coalesce(done, 0) AS done, coalesce(failed, 0) AS failed, coalesce(dead, 0) AS dead, coalesce(expired, 0) AS expired,
+	coalesce(backlog, 0) AS backlog, jetbox.percentile(times, 'wait', 0.5) AS wait_p50, jetbox.percentile(times, 'wait', 0.95) AS wait_p95,
 	jetbox.percentile(times, 'run', 0.5) AS run_p50, jetbox.percentile(times, 'run', 0.95) AS run_p95
-FROM (SELECT start, handler, sum(done)::bigint AS done, sum(failed) AS failed, sum(dead) AS dead, max(backlog) AS backlog FROM chosen GROUP BY 1, 2) c
+FROM (SELECT start, handler, sum(done)::bigint AS done, sum(failed) AS failed, sum(dead) AS dead, sum(expired) AS expired, max(backlog) AS backlog
+	FROM chosen GROUP BY 1, 2) c
 LEFT JOIN (SELECT start, handler, array_agg(n ORDER BY i) AS times FROM bucket GROUP BY 1, 2) h USING (start, handler) `
 
 const stepsSQL = `

@@ -20,6 +20,7 @@ type Counts struct {
 	Done    int64     `json:"done"`
 	Failed  int64     `json:"failed"`
 	Dead    int64     `json:"dead"`
+	Expired int64     `json:"expired"`
 	Backlog int64     `json:"backlog"`
 	Waited  Histogram `json:"waited"`
 	Ran     Histogram `json:"ran"`

@@ -29,6 +29,7 @@ type ConsumerStatus struct {
 	Dead      int64   // dead letters; those created by the relay are listed under the consumer deadletter.Relay
 
 	NextAttempt *time.Time // the time of the next retry, or nil if no retry is scheduled in the future
+	Expired     int64      // messages in the inbox that have expired; the count may be capped
 }
 
 // countCap limits the number of rows that ReadInboxStatus counts. Counting this many takes about 50 ms.
@@ -41,9 +42,11 @@ const inboxStatusSQL = `
 WITH tail AS (%s), span AS (
 	SELECT least(60, extract(epoch FROM clock_timestamp() - max(first)))::float8 AS seconds
 	FROM (SELECT min(processed_at) AS first FROM tail WHERE cut GROUP BY part) AS parts)
-SELECT consumer, coalesce(i.n, 0) AS processed, coalesce(f.n, 0) AS retrying, coalesce(r.rate, 0) AS per_second, coalesce(d.n, 0) AS dead, f.next_attempt
-FROM (SELECT consumer, count(*) AS n FROM (SELECT consumer FROM jetbox.inbox WHERE subject <> '' AND consumer <> '$relay' AND cancelled IS NOT TRUE
-	AND ended_as IS DISTINCT FROM 'expired' LIMIT $1) i GROUP BY consumer) i
+SELECT consumer, coalesce(i.n, 0) AS processed, coalesce(f.n, 0) AS retrying, coalesce(r.rate, 0) AS per_second, coalesce(d.n, 0) AS dead, f.next_attempt,
+	coalesce(i.expired, 0) AS expired
+FROM (SELECT consumer, count(*) FILTER (WHERE NOT expired) AS n, count(*) FILTER (WHERE expired) AS expired FROM (
+	SELECT consumer, ended_as IS NOT DISTINCT FROM 'expired' AS expired FROM jetbox.inbox
+	WHERE subject <> '' AND consumer <> '$relay' AND cancelled IS NOT TRUE LIMIT $1) i GROUP BY consumer) i
 FULL JOIN (SELECT consumer, count(*) AS n, min(retry_at) FILTER (WHERE retry_at > clock_timestamp()) AS next_attempt FROM (
 		SELECT DISTINCT ON (message_id, reader) message_id, consumer, reader, retry_at FROM (
 			SELECT message_id, consumer, failed_at, retry_at, CASE WHEN consumer IN (SELECT name FROM jetbox.consumer WHERE queue) THEN '' ELSE consumer END AS reader
@@ -57,7 +60,8 @@ FULL JOIN (SELECT consumer, count(*) AS n, min(retry_at) FILTER (WHERE retry_at 
 FULL JOIN (SELECT consumer, count(*) AS n FROM jetbox.dead_letter GROUP BY consumer) d USING (consumer)
 FULL JOIN (
 	SELECT consumer, count(*) / seconds AS rate FROM tail, span
-	WHERE processed_at > clock_timestamp() - seconds * interval '1 second' AND consumer <> '$relay' AND cancelled IS NOT TRUE GROUP BY consumer, seconds) r USING (consumer)
+	WHERE processed_at > clock_timestamp() - seconds * interval '1 second' AND consumer <> '$relay' AND cancelled IS NOT TRUE
+		AND ended_as IS DISTINCT FROM 'expired' GROUP BY consumer, seconds) r USING (consumer)
 ORDER BY coalesce(i.consumer, f.consumer), consumer`
 
 // ReadInboxStatus counts the processed messages, pending retries and dead letters of each consumer.
@@ -65,7 +69,7 @@ func ReadInboxStatus(ctx context.Context, db *pgx.Conn) (InboxStatus, error) {
 	consumers, err := collect[ConsumerStatus](ctx, db, "inbox: read the status", inboxStatusSQL, countCap)
 	var counted int64
 	for _, c := range consumers {
-		counted += c.Processed
+		counted += c.Processed + c.Expired
 	}
 	return InboxStatus{Consumers: consumers, Capped: counted >= countCap}, err
 }

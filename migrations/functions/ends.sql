@@ -9,9 +9,9 @@
 --   - cancelled: in jetbox.inbox, by an operator, for each consumer. A scheduled message has a row in
 --     jetbox.operator_action instead.
 --   - merged: in jetbox.inbox, by the relay. Another message with the same unique_key runs instead.
---   - expired: in jetbox.inbox. A consumer records this if the time in the header Job-Expires-At has passed. The relay
---     records it if the stream dropped the message because of its age; a worker that still receives such a message runs
---     it, unless its turn has passed.
+--   - expired: in jetbox.inbox. It is recorded for a consumer if the time in the header Job-Expires-At has passed
+--     (expiry.sql). It is recorded for the relay if the stream dropped the message because of its age; a worker that still
+--     receives such a message runs it, unless its turn has passed.
 --   - dead: in jetbox.dead_letter, by a consumer or the relay.
 --
 -- Only forgotten has no row: the message is older than the inbox's retention and is not waiting anywhere. A message

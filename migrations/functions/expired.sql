@@ -123,11 +123,13 @@ BEGIN
 		AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = k.id AND NOT a.early OFFSET 0)
 		AND NOT EXISTS (SELECT FROM jetbox.postponed p WHERE p.message_id = k.id OFFSET 0)
 		AND NOT EXISTS (SELECT FROM jetbox.scheduled s WHERE s.message_id = k.id OFFSET 0));
-	INSERT INTO jetbox.inbox (message_id, consumer, day, subject, ended_as)
-	SELECT DISTINCT ON (k.id) k.id, '$relay', jetbox.inbox_day(k.id), k.subject, 'expired' FROM unnest(ids, subjects) AS k (id, subject)
-	WHERE k.id = ANY (open) AND jetbox.inbox_covers(jetbox.inbox_day(k.id)) -- an older message already counts as forgotten
-	ORDER BY k.id ON CONFLICT DO NOTHING;
-	PERFORM jetbox.end_turns(open), jetbox.end_payloads(open);
+	WITH recorded AS (
+		INSERT INTO jetbox.inbox (message_id, consumer, day, subject, ended_as)
+		SELECT DISTINCT ON (k.id) k.id, '$relay', jetbox.inbox_day(k.id), k.subject, 'expired' FROM unnest(ids, subjects) AS k (id, subject)
+		WHERE k.id = ANY (open) AND jetbox.inbox_covers(jetbox.inbox_day(k.id)) -- an older message already counts as forgotten
+		ORDER BY k.id ON CONFLICT DO NOTHING RETURNING subject)
+	SELECT array_agg(r.subject) INTO subjects FROM recorded r;
+	PERFORM jetbox.end_turns(open), jetbox.end_payloads(open), jetbox.count_expired(subjects);
 	RETURN later;
 END $$;
 

@@ -22,14 +22,14 @@ BEGIN
 	FOR c IN
 		SELECT r.*, length, date_bin(length * interval '1 second', r.at, 'epoch') AS start,
 			ARRAY (SELECT nullif(unnest(ARRAY[b.waited, b.ran]), 0) FROM unnest(r.waited, r.ran) AS b (waited, ran)) AS times
-		FROM jsonb_to_recordset(counts) AS r (at timestamptz, handler text, done bigint, failed int, dead int, backlog int, waited real[], ran real[]),
+		FROM jsonb_to_recordset(counts) AS r (at timestamptz, handler text, done bigint, failed int, dead int, expired int, backlog int, waited real[], ran real[]),
 			unnest('{60,3600,86400}'::int[]) AS length
 		ORDER BY length, start, r.handler
 	LOOP
-		INSERT INTO jetbox.history AS h (seconds, at, handler, done, failed, dead, backlog, times)
-		VALUES (c.length, c.start, c.handler, c.done, c.failed, c.dead, c.backlog, c.times)
+		INSERT INTO jetbox.history AS h (seconds, at, handler, done, failed, dead, expired, backlog, times)
+		VALUES (c.length, c.start, c.handler, c.done, c.failed, c.dead, coalesce(c.expired, 0), c.backlog, c.times) -- workers of schema 250 send no count of expired jobs
 		ON CONFLICT (seconds, at, handler) DO UPDATE
-		SET done = h.done + c.done, failed = h.failed + c.failed, dead = h.dead + c.dead, backlog = greatest(h.backlog, c.backlog),
+		SET done = h.done + c.done, failed = h.failed + c.failed, dead = h.dead + c.dead, expired = h.expired + excluded.expired, backlog = greatest(h.backlog, c.backlog),
 			times = ARRAY (SELECT coalesce(x + y, x, y) FROM unnest(h.times, c.times) AS bucket (x, y));
 	END LOOP;
 END $$;
@@ -54,7 +54,7 @@ $$;
 CREATE OR REPLACE VIEW jetbox.stats AS
 SELECT at, seconds, handler COLLATE "default", done, failed, dead, backlog,
 	jetbox.percentile(times, 'wait', 0.5) AS wait_p50_seconds, jetbox.percentile(times, 'wait', 0.95) AS wait_p95_seconds,
-	jetbox.percentile(times, 'run', 0.5) AS run_p50_seconds, jetbox.percentile(times, 'run', 0.95) AS run_p95_seconds
+	jetbox.percentile(times, 'run', 0.5) AS run_p50_seconds, jetbox.percentile(times, 'run', 0.95) AS run_p95_seconds, expired
 FROM jetbox.history;
 
 REVOKE EXECUTE ON FUNCTION jetbox.percentile(real[], text, float8), jetbox.record_history(jsonb),

@@ -142,6 +142,9 @@ func metadataOf(msg inbox.Message[[]byte]) []string {
 		"JETBOX_HEADERS=" + string(headers),
 		"CONTENT_TYPE=" + cmp.Or(msg.ContentType, "application/json"),
 	}
+	if !msg.ExpiresAt.IsZero() {
+		env = append(env, "JETBOX_EXPIRES_AT="+msg.ExpiresAt.UTC().Format(time.RFC3339Nano))
+	}
 	for _, name := range []string{"traceparent", "tracestate", "baggage"} {
 		if values := msg.Headers[name]; len(values) > 0 {
 			env = append(env, strings.ToUpper(name)+"="+values[0])

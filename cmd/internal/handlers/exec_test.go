@@ -122,16 +122,17 @@ func TestExec_GivesUpAfterTheFinalCodesAloneIfThereAreAny(t *testing.T) {
 
 func TestExec_HandsOnTheMessageAndNoSecret(t *testing.T) {
 	t.Parallel()
-	got, err := script(t, "env", func(c *ExecConfig) { c.Pass = []string{"SMTP_HOST"} }).Call(t.Context(), message())
+	msg := message()
+	msg.ExpiresAt = time.Date(2030, 1, 31, 9, 0, 0, 0, time.UTC)
+	got, err := script(t, "env", func(c *ExecConfig) { c.Pass = []string{"SMTP_HOST"} }).Call(t.Context(), msg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	lines := strings.Split(strings.Trim(string(got), `"`), `\n`)
-	msg := message()
 	for _, want := range []string{
 		"JETBOX_MESSAGE_ID=" + msg.ID.String(), "JETBOX_SUBJECT=jobs.bill", "JETBOX_KEY=order 7", "JETBOX_ATTEMPT=3", "JETBOX_CURSOR=row 700",
 		"JETBOX_IDEMPOTENCY_KEY=" + msg.IdempotencyKey(), "CONTENT_TYPE=application/json", "TRACEPARENT=00-aa-bb-01",
-		"PATH=" + os.Getenv("PATH"), "LC_ALL=C", "SMTP_HOST=mail",
+		"PATH=" + os.Getenv("PATH"), "LC_ALL=C", "SMTP_HOST=mail", "JETBOX_EXPIRES_AT=2030-01-31T09:00:00Z",
 	} {
 		if !strings.Contains("\n"+strings.Join(lines, "\n")+"\n", "\n"+want+"\n") {
 			t.Errorf("environment lacks %s: %q", want, lines)

@@ -114,14 +114,15 @@ func (d *Delivery) Screen() {
 	case d.Answered && d.IsUnhandled():
 		d.Refuse(fmt.Errorf("no handler for subject %s; the job has been answered, but its next step is defined by the handler: "+
 			"restore the handler and redrive the job (the handler will not be called again)", d.Subject()))
+	case d.IsUnhandled() && !errors.Is(d.Failure, verdict.ErrForgotten) && d.ExpireIfLate():
 	case d.Finished:
 	case d.Answered && d.AnswersLater() && (d.Handler.Outside || d.HadLastAttempt()):
 		d.Finish(nil, nil) // the answer is final, and an earlier call may have started the work, even on another NATS server
+	case d.ExpireIfLate():
 	case d.HasFinalAnswer():
 		d.Refuse(errors.New(verdict.Line(d.LastError, MaxReason)))
 	case d.HadLastAttempt():
 		d.Refuse(fmt.Errorf("%s failed; the last error was: %s", words.Count(int64(d.Attempt-1), "attempt", "attempts"), verdict.Line(d.LastError, MaxReason)))
-	case d.ExpireIfLate():
 	case d.LastKind == deadletter.Crashed && d.Attempt != d.Scheduled && d.Handler.Limits.GiveUpAfter > 0 && !d.Noted && !d.Answered:
 		d.Finish(nil, ErrCrashed)
 	case d.DeferIfLocked():

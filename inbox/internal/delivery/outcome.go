@@ -143,6 +143,9 @@ func (d *Delivery) Conclude() {
 		return
 	}
 	d.Outcome = Decide(&d.History, &d.Run, d.Handler.Limits, d.Handler.Judge.RetryDelay)
+	if d.Outcome.Kind == Dead && !d.IsRefused() && d.isLate() {
+		d.Outcome = Outcome{Kind: Retry, Delay: Handover} // this records the failure, and the next delivery ends the job as expired
+	}
 	if k := d.Outcome.Kind; k == Retry || k == Deferred || k == Snoozed {
 		d.wakeAtExpiry()
 	}

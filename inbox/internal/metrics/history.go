@@ -23,6 +23,8 @@ const (
 type History struct {
 	mu     sync.Mutex
 	counts map[period]*history.Counts
+
+	expiries history.Expiries
 }
 
 type period struct {
@@ -39,6 +41,9 @@ func (h *History) Count(ds []*delivery.Delivery) {
 		h.counts = map[period]*history.Counts{}
 	}
 	for _, d := range ds {
+		if d.Outcome.Kind == delivery.Expired {
+			h.expiries.Add(d.Subject(), 1)
+		}
 		for _, handler := range slices.Compact([]string{history.All, d.Handler.Label()}) {
 			p := period{minute, handler}
 			if h.counts[p] == nil {
@@ -55,8 +60,10 @@ func count(c *history.Counts, d *delivery.Delivery) {
 		c.Done++
 	case delivery.Dead:
 		c.Dead++
+	case delivery.Expired:
+		c.Expired++
 	}
-	if d.Began.IsZero() { // the handler was not called, for example because its circuit breaker is open
+	if d.Began.IsZero() || d.TooLate { // the handler was not called, for example because its circuit breaker is open
 		return
 	}
 	if d.Failure != nil && d.Outcome.Kind != delivery.Snoozed {
@@ -68,13 +75,15 @@ func count(c *history.Counts, d *delivery.Delivery) {
 	}
 }
 
-// Run writes the counts until ctx is done, and then once more. It sends no statement if nothing has been counted.
+// Run writes the counts until ctx is done, and then once more. It sends no statement if nothing has been counted. It also
+// logs the number of expired jobs of each subject.
 func (h *History) Run(ctx context.Context, db database.DB, log *slog.Logger) {
 	writing, cancel := wait.Drain(ctx, lastWrite) // interrupting a write would leave it unknown whether it has committed
 	defer cancel()
 	var unwritten []*history.Counts
 	for running := true; running; {
 		running = wait.Sleep(ctx, writeEvery)
+		h.expiries.Log(ctx, log)
 		h.mu.Lock()
 		unwritten, h.counts = slices.AppendSeq(unwritten, maps.Values(h.counts)), nil
 		h.mu.Unlock()

@@ -63,7 +63,7 @@ func mayMissAnswer(d *delivery.Delivery) bool {
 	switch {
 	case d.Failure != nil:
 		return wasAttempted(d) && d.Handler != nil && !d.Handler.Outside && !d.AnswersLater() && (hasFailed(d) || d.Called && !d.AnswerRaced)
-	case d.Handler.Outside, d.TooLate:
+	case d.TooLate, d.Handler.Outside:
 		return !d.Answered
 	default:
 		return !d.Finished && !d.SelfAnswers
@@ -136,7 +136,7 @@ func (p *Processor) yieldToLock(ctx context.Context, d *delivery.Delivery) error
 // transaction if deferring is impossible or would repeat an external call.
 func (p *Processor) yieldToAnswer(ctx context.Context, d *delivery.Delivery) error {
 	d.AnswerRaced = true
-	if d.Handler.Outside {
+	if d.Handler == nil || d.Handler.Outside {
 		if d.Failure != nil && !hasFailed(d) { // d is already being deferred
 			return nil
 		}

@@ -178,7 +178,7 @@ func (p *Processor) settle(ctx context.Context, s *settlement, took time.Duratio
 	}
 	ran := delivery.Those(s.succeeded, func(d *delivery.Delivery) bool { return !d.TooLate }) // expiry says nothing about a handler's health
 	p.Metrics.Committed(ran, took)
-	p.Metrics.History.Count(slices.Concat(ran, s.failed))
+	p.Metrics.History.Count(slices.Concat(s.succeeded, s.failed))
 	for _, d := range ran {
 		d.Handler.Judge.Done(d.Env.Key)
 		if d.LateError != "" {

@@ -150,7 +150,7 @@ func (s *Successors) ShowTurns(b *pgx.Batch, ran []*delivery.Delivery) {
 // d.Next is set to that message. PassTurn does nothing and returns false unless d has a turn, and was an external call or a Go handler's
 // only message in its transaction.
 func (s *Successors) PassTurn(b *pgx.Batch, d *delivery.Delivery) bool {
-	if !d.Handler.Outside && !d.Handler.IsGoTx() || d.AnswersLater() || !d.HasTurn() {
+	if d.Handler == nil || !d.Handler.Outside && !d.Handler.IsGoTx() || d.AnswersLater() || !d.HasTurn() {
 		return false
 	}
 	head, subjects, limit := cmp.Or(d.Head, d), s.FilterSubjects, passFor

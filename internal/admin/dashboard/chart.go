@@ -59,7 +59,7 @@ func (t timeline) Chart(kind string) chart {
 func plotted(kind string, f history.Figures) []*float64 {
 	switch kind {
 	case "done":
-		return []*float64{new(float64(f.Done))}
+		return []*float64{new(float64(f.Done)), new(float64(f.Expired))}
 	case "failed":
 		return []*float64{new(float64(f.Failed)), new(float64(f.Dead))}
 	case "backlog":

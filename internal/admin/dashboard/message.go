@@ -104,6 +104,7 @@ func (p *messagePage) tell(story []message.Moment) {
 		}
 		p.Steps = append(p.Steps, step{m, m.Badge(), when})
 	}
+	story = slices.DeleteFunc(slices.Clone(story), func(m message.Moment) bool { return m.What == message.Expiry })
 	last := ""
 	if n := len(p.Errors); n > 0 {
 		var more bool

@@ -28,6 +28,9 @@ const (
 	lateError = "error"
 )
 
+// Expiry is the event at a message's expiry time. It may follow the message's end.
+const Expiry = "expiry"
+
 // badges has the labels of events. An event without an entry is displayed by its name.
 var badges = map[string]Badge{
 	inserted:      {"Committed to the outbox", "good"},
@@ -36,6 +39,7 @@ var badges = map[string]Badge{
 	Dead:          {"Became a dead letter", "bad"},
 	lateError:     {"Failed after answering", "warn"},
 	Scheduled:     {"Scheduled", "next"},
+	Expiry:        {"Expiry time", "plain"},
 	held:          {"Held back", "plain"},
 	turn:          {"Received its turn", "good"},
 	audit.Cancel:  {"Cancelled", "plain"},
@@ -200,14 +204,16 @@ func causal(story []Moment) []Moment {
 	return story
 }
 
-// scheduledSQL returns the time at which a scheduled message will be enqueued, and a message's latest snooze.
+// scheduledSQL returns the time at which a scheduled message will be enqueued, a message's latest snooze, and its expiry time.
 const scheduledSQL = `
 SELECT run_at AS at, 'scheduled' AS what, 'to run at this time on ' || subject AS text, 0 AS attempt, NULL::json AS result, NULL::uuid AS other
 FROM jetbox.scheduled WHERE message_id = $1
 UNION ALL
 SELECT failed_at, 'snoozed', 'by ' || consumer || coalesce(to_char(retry_at AT TIME ZONE 'UTC', '" until "YYYY-MM-DD HH24:MI:SS "UTC"'), '')
 	|| '; to end the snooze early: jetbox retry ' || message_id, 0, NULL, NULL
-FROM jetbox.failed_attempt WHERE message_id = $1 AND kind = 'snoozed'`
+FROM jetbox.failed_attempt WHERE message_id = $1 AND kind = 'snoozed'
+UNION ALL
+SELECT at, 'expiry', 'no attempt starts after this expiry time', 0, NULL, NULL FROM jetbox.expiry_time($1) AS at WHERE at IS NOT NULL`
 
 func fromSchedule(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]Moment, error) {
 	return database.Collect[Moment](ctx, db, "message: read the scheduled time", scheduledSQL, id)
