@@ -22,6 +22,8 @@ var taskBehaviors = []taskBehavior{
 	{"it has the setup of the entry point and the receivers of the URLconf", "setup", `{}`, 1, `^0 done \["manage.py", "booked"\]`, ""},
 	{"it keeps its thread's cache client but no context variable", "reuse", `{}`, 5, `^0 done \[true, null\]`, ""},
 	{"the settings give it options", "from_a_library", `{}`, 1, `^0 dead 2`, ""},
+	{"an atomic block that it leaves open fails only that attempt", "leave_a_block_open", `{}`, 3, `^1 done`, ""},
+	{"its cursors end with its transaction", "keep_a_cursor", `{}`, 1, `^1 done`, ""},
 	{"finally runs after a timeout", "cleanup", `{"blocked_in": "sleep"}`, 1, `^1 `, `(?s)time.sleep\(_SLOW\).*Interrupted`},
 	{"it can use SQL after a timeout in SQL", "cleanup", `{"blocked_in": "sql"}`, 1, `^1 `, `(?s)pg_sleep.*Interrupted`},
 	{"it fails if it has hidden an interruption", "swallow", `{}`, 1, `^0 `, `(?s)is dead.*Interrupted`},
@@ -51,7 +53,9 @@ func (d *deployment) outcomeOf(id string) string {
 }
 
 func (d *deployment) behavesAsTheTableSays(inProcesses bool) {
-	d.replica("worker")
+	worker := d.replica("worker")
+	d.send("escape", `{}`)
+	d.awaitOutput(worker, "outside the task's transaction")
 	sent := map[string]taskBehavior{}
 	for _, b := range taskBehaviors {
 		for range b.times {

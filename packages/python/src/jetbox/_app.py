@@ -169,6 +169,8 @@ class Jetbox(Client[Tx]):
             processes = ProcessOptions(self._processes, self._max_jobs, self._origin or _child.loader_for(self))
         elif self._max_jobs:
             logger.warning("max_jobs_per_process has no effect, because jobs run in threads: also set processes")
+        if transactions:
+            adapter(self._db)._check_setup()
         if not processes:
             self._check_pool(sum(calls[queue] for queue in {job.queue for job in running}), transactions)
         config = configure(jobs, calls, self._rules, self._config)

@@ -6,13 +6,13 @@ import inspect
 import json
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, nullcontext
+from contextlib import AsyncExitStack, nullcontext, suppress
 from dataclasses import dataclass, field, replace
-from functools import cached_property, partial
+from functools import cached_property
 from typing import Any
 
 from ._arguments import Arguments, split_headers
-from ._coroutines import Scope, enter, off_loop
+from ._coroutines import Scope, enter
 from ._daemon import logger
 from ._database import ABORTED, SQL, TAKEN_OVER, adapter, sqlstate, transaction
 from ._definition import Definition
@@ -27,7 +27,10 @@ Send = Callable[[str], None]
 STARTED = '{"type":"started",'  # the prefix of the line that reports the start of a job
 
 _BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
-_START = "SELECT pg_current_xact_id()::text || ' ' || current_setting('role')"
+# A change to a session's setting is undone by a rollback, so the setting later shows whether a handler has committed.
+_START = """SELECT concat_ws(' ', set_config('jetbox.committed', pg_current_xact_id()::text, false),
+pg_backend_pid() || '/' || pg_current_xact_id()::xid, current_setting('role'))"""
+_COMMITTED = "SELECT current_setting('jetbox.committed', true)"
 # This is a separate statement, because the handler's role may not be allowed to use the schema jetbox.
 _RESTORE = "SELECT set_config('role', %s::text, true)"
 _CHECK = "jetbox.check_transaction(%s::text::xid8)"
@@ -84,8 +87,8 @@ class Attempt:
         self.encoded = "null"
         self.inner_task: asyncio.Task[Any] | None = None
         self._task: asyncio.Task[Any] | None = None  # while it awaits the handler
-        self._xid = ""
-        self._answered = self._intact = False
+        self._xid = self._session = ""  # the latter is for Monitor.terminate
+        self._committed = False  # whether jetbox has seen its own COMMIT succeed
         self._ended = threading.Event()
         self._discard: Callable[[], Awaitable[None]] | None = None  # set while the handler has the connection
         self._discarding = threading.Lock()
@@ -96,7 +99,9 @@ class Attempt:
 
     async def run(self) -> None:
         """Call the handler, and set result and encoded. Raises unless the job has succeeded."""
-        with self.definition.observe(self):
+        async with AsyncExitStack() as stack:
+            await enter(stack, self._adapter._job_scope(self.in_test))
+            stack.enter_context(self.definition.observe(self))
             if self.definition.transactional:
                 await self._transact()
             else:
@@ -106,10 +111,12 @@ class Attempt:
     def _start(self) -> None:
         if self.job.cancelled.is_set():
             raise Deferred("the job was stopped before it had started")
-        self._send(f'{STARTED}"call":{self._call_number},"xid":"{self._xid}"}}')  # xid is needed if a child dies
+        self._send(f'{STARTED}"call":{self._call_number},"session":"{self._session}"}}')  # in case a child dies
 
     async def _call(self, tx: Any) -> None:
         async with AsyncExitStack() as stack:
+            if self.definition.transactional:
+                await enter(stack, self._adapter._lent(tx))
             for middleware in self._handlers.middleware:
                 await enter(stack, middleware(self.job, tx))
             try:
@@ -158,10 +165,8 @@ class Attempt:
             # Checked outside the transaction block, because leaving the block can also raise when Django reconnects.
             if not self._xid and not self.in_test and isinstance(error, Exception):
                 raise Deferred("the job got no connection") from error
-            if not self._xid or self._intact or not await self._has_committed():
-                raise
-            if not self._answered:  # a retry would repeat the committed effects
-                raise Permanent(TAKEN_OVER) from error
+            if not self._committed:
+                raise  # if only the response to COMMIT was lost, the daemon finds the answer and ignores the failure
             logger.exception("the job %s has been committed, but an error followed", self.job.id)
             self.report(error)
         finally:
@@ -175,7 +180,9 @@ class Attempt:
             sql = SQL(db, self._adapter._underlying(tx), self.definition.is_async)
             script = replace(sql, scripted=True) if scripted else None
             [start] = await (script(f"{_BEGIN}; {_START}") if script else sql(_START))
-            self._xid, role = start.split(" ", 1)
+            self._xid, self._session, role = start.split(" ", 2)
+            if not self.in_test:
+                self._adapter._on_commit(tx, self._note_commit)
             try:
                 await self._call_in(tx, sql, role)
                 await (self._resume(sql, role) if self.in_test else self._answer(sql, script, role))
@@ -184,13 +191,17 @@ class Attempt:
                 if sqlstate(error) == "JB006" and not isinstance(error, Permanent):
                     raise Permanent(TAKEN_OVER) from None
                 if sqlstate(error) == "25P02" and not isinstance(error, Permanent):
+                    await self._check_not_committed(sql, error)
                     raise JetboxError(ABORTED) from error
                 suppressed = error
                 raise
         raise suppressed  # the adapter has rolled back without an exception, as it does for psycopg.Rollback
 
+    def _note_commit(self) -> None:
+        self._committed = True
+
     async def _call_in(self, tx: Any, sql: SQL, role: str) -> None:
-        """Call the handler. After a failure, find out whether the transaction is intact."""
+        """Call the handler. After a failure, find out whether it has ended the transaction itself."""
         self._discard = self._adapter._discarder(tx)
         try:
             try:
@@ -203,12 +214,27 @@ class Attempt:
         except BaseException as error:
             try:
                 await self._resume(sql, role)
-                self._intact = True
-            except Exception as unusable:  # _transact asks another connection
+            except Exception as unusable:
                 if sqlstate(unusable) == "JB006":
                     raise Permanent(TAKEN_OVER) from error
+                if sqlstate(unusable) == "25P02" and sqlstate(error) != "25P02":  # otherwise the caller checks
+                    await self._check_not_committed(sql, error)
                 logger.debug("the transaction of the job %s is aborted or lost: %r", self.job.id, unusable)
             raise
+
+    async def _check_not_committed(self, sql: SQL, error: BaseException) -> None:
+        """Raise Permanent if the aborted transaction is not the job's, but follows a COMMIT by the handler."""
+        if self.in_test:
+            return
+        with suppress(Exception):  # adapters expect rows; if the statement itself fails, so does the next one
+            await sql("ROLLBACK AND CHAIN")
+        try:
+            committed = await sql(_COMMITTED)
+        except Exception as lost:
+            logger.warning("could not check whether the failed job %s has run COMMIT: %r", self.job.id, lost)
+            return
+        if committed == [self._xid]:
+            raise Permanent(TAKEN_OVER) from error
 
     async def _resume(self, sql: SQL, role: str) -> None:
         """Restore the role, and check that the transaction is intact."""
@@ -228,19 +254,10 @@ class Attempt:
                 await sql(answer, *params)
         except Exception as error:
             if sqlstate(error) == "JB002":
-                self._intact = True
                 raise AlreadyEnded("the job has already ended") from None
             if sqlstate(error) == "55P03":  # an open transaction is cancelling the job, and may need its locks
-                self._intact = True
                 raise Snooze(1) from None
             raise
-        self._answered = True
-
-    async def _has_committed(self) -> bool:
-        if not self._monitor:
-            return False
-        ask = partial(self._monitor.has_committed, self._xid)
-        return await off_loop(ask) if self.definition.is_async else ask()
 
     def cancel(self) -> None:
         """Ask the handler to stop, and end its transaction if it does not. This can be called from any thread."""
@@ -256,7 +273,7 @@ class Attempt:
 
     def _abort(self, monitor: Monitor) -> None:
         while not self._ended.wait(self._handlers.disconnect_after):
-            if monitor.terminate(self._xid):
+            if monitor.terminate(self._session):
                 break
         if not self._ended.wait(self._handlers.disconnect_after):
             monitor.run(self._discard_connection())

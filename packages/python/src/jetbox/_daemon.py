@@ -8,11 +8,13 @@ import sys
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
 from ._outcomes import JetboxError
 
 logger = logging.getLogger("jetbox")
+warn_once = cache(logger.warning)  # once per process for the same arguments
 
 _LEVELS = {"DEBUG": logging.DEBUG, "WARN": logging.WARNING, "ERROR": logging.ERROR}
 

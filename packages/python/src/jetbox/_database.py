@@ -18,6 +18,10 @@ Params = Sequence[str | None]
 ENDED = "the transaction has ended: wait for all threads and tasks that use it before you return or raise"
 ABORTED = "the handler caught a SQL error, which has aborted its transaction: re-raise it, or use a savepoint"
 TAKEN_OVER = "the handler ran COMMIT or ROLLBACK in a transaction that jetbox owns: use a savepoint instead"
+UNFINISHED = (
+    "a savepoint or pipeline is still open: wait for all threads, tasks and generators that use the transaction"
+)
+_UNKNOWN = "the connection was lost during COMMIT, so it is unknown whether the transaction has committed"
 
 _CONSTRAINT = re.compile(r' \(constraint "\w+"\).*', re.DOTALL)
 _LONG_WAIT = 3  # seconds
@@ -99,6 +103,20 @@ class Adapter:
 
     async def _flush(self, tx: Any) -> None:
         """Write the changes that a handler has left pending."""
+
+    def _job_scope(self, in_test: bool) -> Scope:
+        """Enclose each attempt of a job, including its transaction."""
+        return nullcontext()
+
+    def _lent(self, tx: Any) -> Scope:
+        """Enclose a job's code, for which tx is the library's ambient transaction. Afterwards, it cannot reach tx."""
+        return nullcontext()
+
+    def _on_commit(self, tx: Any, callback: Callable[[], None]) -> None:
+        """If the library runs the application's hooks after COMMIT, call callback before them."""
+
+    def _check_setup(self) -> None:
+        """Warn about code that would run outside a job's transaction, when a worker with such jobs starts."""
 
     def _discarder(self, tx: Any) -> Callable[[], Awaitable[None]] | None:
         """Return a function that takes the connection from a hung handler, so that the pool can replace it."""
@@ -198,6 +216,14 @@ class SQL:
             if sqlstate(error) == "23514":
                 _omit_constraint(error)
             raise
+
+
+def mark_outcome_unknown(error: Exception) -> None:
+    """Explain the error of a COMMIT that got no response. It keeps its class, which the application may catch."""
+    message = f"{_UNKNOWN}: check that before you repeat it ({error.args[-1] if error.args else type(error).__name__})"
+    error.args = (message,)
+    if isinstance(error, OSError):
+        error.strerror = message
 
 
 def _omit_constraint(error: BaseException | None) -> None:

@@ -1,4 +1,4 @@
-"""Inspects and ends transactions from the outside."""
+"""Checks the application's connections, and ends transactions from the outside."""
 
 import asyncio
 import threading
@@ -94,17 +94,12 @@ class Monitor:
             logger.warning("could not check that the adapter gives each transaction its own connection: %r", error)
         return len(set(ids)) < len(ids)
 
-    def has_committed(self, xid: str) -> bool:
-        """Report whether the transaction xid is known to have committed."""
-        try:
-            return self._query("SELECT pg_xact_status(%s::text::xid8)", xid) == ["committed"]
-        except Exception as error:
-            logger.warning("could not check how the transaction of a failed job has ended: %r", error)
-            return False
+    def terminate(self, session: str) -> bool:
+        """End a session, given as "PID/XID", if it is still in that transaction. Returns False if the request fails.
 
-    def terminate(self, xid: str) -> bool:
-        """End the session that is in the transaction xid, if there is one. Returns False if the request has failed."""
-        return self._stop(_TERMINATE + " WHERE backend_xid = %s::text::xid8::xid", xid)
+        The transaction ID would not be enough, because Postgres may reuse it after a crash.
+        """
+        return self._stop(_TERMINATE + " WHERE pid || '/' || backend_xid = %s::text", session)
 
     def terminate_sessions(self, label: str) -> None:
         """End the statements and transactions of the child process that has label."""

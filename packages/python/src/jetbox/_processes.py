@@ -14,7 +14,7 @@ from typing import Any
 from ._attempt import Attempt, Handlers, Send
 from ._coroutines import in_thread
 from ._monitor import Monitor
-from ._outcomes import Deferred, JetboxError, Permanent, ProcessDied, failure
+from ._outcomes import Deferred, JetboxError, ProcessDied, failure
 from ._spawning import Child, Guard, Origin
 
 _KILL_AFTER = 5  # seconds from a cancellation. The child interrupts the job before that.
@@ -145,14 +145,12 @@ class Processes:
             if not (started := child.started()):
                 return _failure(line, Deferred(str(error)))
             self._monitor.terminate_sessions(child.label)  # Postgres finishes a statement even without its client
-            return _failure(line, Context().run(self._report_death, line, json.loads(started)["xid"], error))
+            return _failure(line, Context().run(self._report_death, line, json.loads(started)["session"], error))
 
-    def _report_death(self, line: Mapping[str, Any], xid: str, error: Exception) -> Exception:
-        """Return the error with which the attempt fails."""
-        if xid:
-            self._monitor.terminate(xid)  # the application's own adapter does not label its sessions
-            if self._monitor.has_committed(xid):  # the daemon ignores this reply if the answer was committed too
-                return Permanent(f"{error} after its transaction had committed, so it is not retried")
+    def _report_death(self, line: Mapping[str, Any], session: str, error: Exception) -> Exception:
+        """Return the error with which the attempt fails. The daemon ignores it if the answer has been committed."""
+        if session:
+            self._monitor.terminate(session)  # the application's own adapter does not label its sessions
         attempt = Attempt(self._handlers, line, self._send, None)
         try:
             with attempt.definition.observe(attempt):

@@ -3,16 +3,19 @@
 import asyncio
 import threading
 from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 from typing import Any, NoReturn
 
+from sqlalchemy import Connection, CursorResult
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.util import await_only
 
 from ._database import ABORTED, ENDED, sqlstate
 from ._outcomes import JetboxError
 
-_STATEMENT_METHODS = ("execute", "exec_driver_sql", "scalar")
+OWN = "jetbox_own"  # the execution option that marks jetbox's statements
+_STATEMENT_METHODS = ("execute", "exec_driver_sql", "scalar", "commit", "rollback")
 
 
 def refuse(*args: object, **kwargs: object) -> NoReturn:
@@ -27,17 +30,34 @@ class _TaskLock:
         self._owner: asyncio.Task[Any] | None = None
         self._depth = 0
 
+    def _is_owned(self) -> bool:  # named as in RLock
+        return bool(self._depth) and self._owner is asyncio.current_task()
+
     def __enter__(self) -> None:
-        task = asyncio.current_task()
-        if not self._depth or self._owner is not task:
+        if not self._is_owned():
             await_only(self._lock.acquire())
-            self._owner = task
+            self._owner = asyncio.current_task()
         self._depth += 1
 
     def __exit__(self, *error: object) -> None:
         self._depth -= 1
         if not self._depth:
             self._lock.release()
+
+
+class _Watched(Connection):
+    """Tells its guard when the application takes the driver's connection, which no guard can protect."""
+
+    _guard: "StatementGuard"
+
+    @property
+    def connection(self) -> Any:
+        self._guard.note_driver_access()
+        return super().connection
+
+    @property
+    def info(self) -> Any:
+        return super().connection.info
 
 
 class StatementGuard:
@@ -52,25 +72,57 @@ class StatementGuard:
     def __init__(self, connection: Any, *, reopen: bool = False) -> None:
         self._connection, self._reopen = connection, reopen
         self._methods = {name: getattr(connection, name) for name in (*_STATEMENT_METHODS, "invalidate")}
-        self._lock = _TaskLock() if connection.dialect.is_async else threading.RLock()
-        self._failed = self._closed = False
+        self.lock: Any = _TaskLock() if connection.dialect.is_async else threading.RLock()
+        self._failed = self._revoked = self._closed = self._exposed = False
+        self._streams: list[Any] = []  # results with a server-side cursor
 
     def __enter__(self) -> None:
         for name in _STATEMENT_METHODS:
             setattr(self._connection, name, partial(self._execute, self._methods[name]))
         self._connection.invalidate = self._invalidate
+        if not self._reopen:
+            self._connection._guard, self._connection.__class__ = self, _Watched
 
     def __exit__(self, kind: object, *error: object) -> None:
-        with self._lock:
+        with self.lock:
             self._closed = True
         if self._reopen:
             vars(self._connection).update(self._methods)
         if not kind and self._failed:  # after an error, COMMIT would silently roll back
             raise JetboxError(ABORTED)
 
-    def _execute(self, method: Callable[..., object], /, *args: Any, **kwargs: Any) -> object:
-        with self._lock:
-            if self._closed:
+    def revoke(self) -> None:
+        """Refuse all statements except jetbox's own."""
+        self._revoked = True
+
+    def serialized(self, function: Callable[..., object]) -> Callable[..., object]:
+        """Return a function that excludes the statements of other threads and tasks while it runs."""
+
+        def call(*args: Any, **kwargs: Any) -> object:
+            with self.lock:
+                return function(*args, **kwargs)
+
+        return call
+
+    def note_driver_access(self) -> None:
+        if not (self._closed or self.lock._is_owned()):  # SQLAlchemy itself needs it for each statement, and to commit
+            self._exposed = True
+
+    def close_if_reachable(self) -> None:
+        """Close the connection if the application may still hold the driver's connection, or an unfinished stream."""
+        connection = self._connection
+        if (self._exposed or any(r.cursor for r in self._streams)) and not (
+            connection.invalidated or connection.closed
+        ):
+            with ExitStack() as stack:
+                if lock := getattr(connection.connection.driver_connection, "lock", None):  # psycopg's
+                    await_only(lock.acquire()) if connection.dialect.is_async else lock.acquire()
+                    stack.callback(lock.release)
+                connection.invalidate()
+
+    def _execute(self, method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> object:
+        with self.lock:
+            if self._closed or (self._revoked and not (args and OWN in getattr(args[0], "_execution_options", ()))):
                 refuse()
             try:
                 result = method(*args, **kwargs)
@@ -78,8 +130,10 @@ class StatementGuard:
                 self._failed |= bool(sqlstate(error))
                 raise
             self._failed = False  # a rollback to a savepoint also passes through here
+            if isinstance(result, CursorResult) and result.context._is_server_side:
+                self._streams = [stream for stream in self._streams if stream.cursor] + [result]
             return result
 
     def _invalidate(self, *args: Any, **kwargs: Any) -> None:
-        with self._lock:  # a driver may crash if its connection is closed during a statement
+        with self.lock:  # a driver may crash if its connection is closed during a statement
             self._methods["invalidate"](*args, **kwargs)

@@ -14,7 +14,17 @@ from psycopg.rows import tuple_row
 
 from ._connection import connection_string, resolved
 from ._coroutines import Scope
-from ._database import ABORTED, ENDED, TAKEN_OVER, Adapter, Params, has_label, label_session
+from ._database import (
+    ABORTED,
+    ENDED,
+    TAKEN_OVER,
+    UNFINISHED,
+    Adapter,
+    Params,
+    has_label,
+    label_session,
+    mark_outcome_unknown,
+)
 from ._outcomes import JetboxError
 from ._scripts import script
 
@@ -28,7 +38,17 @@ _READ_COMMITTED = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
 class _Lease:
     connection: Any
     discard: Callable[[], Awaitable[None]] | None
+    blocks: tuple[object, ...]  # the open transaction blocks and pipeline at its start
     ended: bool = False
+
+    def live_connection(self) -> Any:
+        if self.ended:
+            raise JetboxError(ENDED)
+        return self.connection
+
+
+def _blocks(connection: Any) -> tuple[object, ...]:
+    return connection._num_transactions, connection._pipeline
 
 
 @cache
@@ -39,16 +59,19 @@ def _leased_class(base: Any) -> Any:
         __slots__ = ("_jetbox",)
 
         def wait(self, *args: Any, **kwargs: Any) -> Any:  # psycopg does all I/O here, under the connection's lock
-            if self._jetbox.ended:
-                raise JetboxError(ENDED)
+            connection = self._jetbox.live_connection()
             if self.pgconn.transaction_status == TransactionStatus.IDLE:
                 raise JetboxError(TAKEN_OVER)
-            return self._jetbox.connection.wait(*args, **kwargs)
+            return connection.wait(*args, **kwargs)
 
         def close(self) -> Any:
-            if self._jetbox.ended:
-                raise JetboxError(ENDED)
-            return self._jetbox.connection.close()
+            return self._jetbox.live_connection().close()
+
+        def cancel(self) -> Any:
+            return self._jetbox.live_connection().cancel()
+
+        def cancel_safe(self, **kwargs: Any) -> Any:
+            return self._jetbox.live_connection().cancel_safe(**kwargs)
 
         def __del__(self) -> None:
             """The connection belongs to the pool, so psycopg need not warn that it is still open."""
@@ -56,15 +79,48 @@ def _leased_class(base: Any) -> Any:
     return Leased
 
 
-@contextmanager
-def _lease(connection: Any, discard: Callable[[], Awaitable[None]] | None) -> Iterator[Any]:
+def _lease(connection: Any, discard: Callable[[], Awaitable[None]] | None) -> Any:
     kind: Any = type(connection)
     handle = object.__new__(kind if hasattr(kind, "_jetbox") else _leased_class(kind))
-    handle.__dict__, handle._jetbox = connection.__dict__, _Lease(connection, discard)
+    handle.__dict__, handle._jetbox = connection.__dict__, _Lease(connection, discard, _blocks(connection))
+    return handle
+
+
+def _detach(handle: Any, *, failed: bool) -> None:
+    """Stop sharing the connection's state with the handle of a lease that has ended. The caller holds the lock."""
+    lease = handle._jetbox
+    if handle.__dict__ is not lease.connection.__dict__:
+        return
+    handle.__dict__ = lease.connection.__dict__ | {"_pipeline": None}
+    if _blocks(lease.connection) != lease.blocks:  # whoever leaves such a block later would reach the connection
+        if lease.discard:  # otherwise the connection belongs to a test
+            lease.connection.pgconn.finish()
+        if not failed:
+            raise JetboxError(UNFINISHED)
+
+
+def _close_if_changed(connection: Any, blocks: tuple[object, ...]) -> None:
+    """Runs before the pool gets a connection back, because an interrupted BEGIN or COMMIT can leave a block open."""
+    if _blocks(connection) != blocks:
+        connection.pgconn.finish()
+
+
+@contextmanager
+def _watching_commit(connection: Any) -> Iterator[Callable[[], None]]:
+    """Enclose a transaction block. It yields a function to call last in that block, while holding the lock."""
+    committing = False
+
+    def before_commit() -> None:
+        nonlocal committing
+        _check_can_commit(connection)
+        committing = True
+
     try:
-        yield handle
-    finally:
-        handle._jetbox.ended = True
+        yield before_commit
+    except Exception as error:
+        if committing and connection.closed:
+            mark_outcome_unknown(error)
+        raise
 
 
 def _check_can_commit(connection: Any) -> None:
@@ -154,6 +210,7 @@ class Psycopg(_Pooled):
     def _transaction(self, block: Callable[[Any], Any]) -> Iterator[Any]:
         with ExitStack() as checkout:
             connection = checkout.enter_context(self.pool.connection())
+            checkout.callback(_close_if_changed, connection, _blocks(connection))
 
             async def discard() -> None:
                 with connection.lock:
@@ -168,11 +225,23 @@ class Psycopg(_Pooled):
 
     @contextmanager
     def _guarded(self, tx: Any, block: Any, discard: Callable[[], Awaitable[None]] | None) -> Iterator[Any]:
-        with block:
-            with _lease(tx, discard) as handle:
+        with _watching_commit(tx) as before_commit, block:
+            with self._lent(handle := _lease(tx, discard)):
                 yield handle
-            with tx.lock:  # waits for a statement that is still running
-                _check_can_commit(tx)
+            with tx.lock:
+                before_commit()
+
+    @contextmanager
+    def _lent(self, tx: Any) -> Iterator[None]:
+        failed = True
+        try:
+            yield
+            failed = False
+        finally:
+            if hasattr(tx, "_jetbox"):
+                tx._jetbox.ended = True
+                with tx.lock:  # waits for a statement that is still running
+                    _detach(tx, failed=failed)
 
     def _query_unpooled(self, sql: str, params: Params) -> list[str]:
         with self._connect() as connection:
@@ -219,6 +288,7 @@ class AsyncPsycopg(_Pooled):
     async def _transaction(self, block: Callable[[Any], Any]) -> AsyncIterator[Any]:
         async with AsyncExitStack() as checkout:
             connection = await checkout.enter_async_context(self.pool.connection())
+            checkout.callback(_close_if_changed, connection, _blocks(connection))
 
             async def discard() -> None:
                 async with connection.lock:
@@ -233,11 +303,24 @@ class AsyncPsycopg(_Pooled):
 
     @asynccontextmanager
     async def _guarded(self, tx: Any, block: Any, discard: Callable[[], Awaitable[None]] | None) -> AsyncIterator[Any]:
-        async with block:
-            with _lease(tx, discard) as handle:
-                yield handle
-            async with tx.lock:
-                _check_can_commit(tx)
+        with _watching_commit(tx) as before_commit:
+            async with block:
+                async with self._lent(handle := _lease(tx, discard)):
+                    yield handle
+                async with tx.lock:
+                    before_commit()
+
+    @asynccontextmanager
+    async def _lent(self, tx: Any) -> AsyncIterator[None]:
+        failed = True
+        try:
+            yield
+            failed = False
+        finally:
+            if hasattr(tx, "_jetbox"):
+                tx._jetbox.ended = True
+                async with tx.lock:
+                    _detach(tx, failed=failed)
 
     def _query_unpooled(self, sql: str, params: Params) -> list[str]:
         async def query() -> list[str]:

@@ -18,21 +18,21 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import Connection, Engine, QueuePool, StaticPool, TextClause, event, inspect, text
-from sqlalchemy.exc import DBAPIError, InvalidRequestError
+from sqlalchemy.exc import InvalidRequestError
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import greenlet_spawn
 
 from ._connection import CannotPass, connection_string, from_asyncpg, tls_of
 from ._coroutines import Scope
-from ._database import ABORTED, TAKEN_OVER, Adapter, Params, label_session, sqlstate, warning_about_long_wait
+from ._database import TAKEN_OVER, Adapter, Params, label_session, mark_outcome_unknown, warning_about_long_wait
+from ._joined import Joined
 from ._outcomes import JetboxError, Permanent
-from ._statement_guard import StatementGuard, refuse
+from ._scoped import JobRegistry, warn_about_other_scoped_sessions
+from ._statement_guard import OWN, StatementGuard
 
 if TYPE_CHECKING:
-    from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, async_sessionmaker
+    from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, async_scoped_session, async_sessionmaker
 
-_CONNECTION = "jetbox.connection"  # the key in the info of a session that has joined jetbox's transaction
-_RELEASED = "jetbox.released"  # the session.info key that is set once jetbox has committed the session
 _capturing = ContextVar("jetbox_capturing", default=False)
 
 
@@ -60,56 +60,28 @@ def _tls_of_connection(connection: Any) -> str | None:
 
 def _statement(sql: str, params: Params) -> TextClause:
     values = {f"p{i}": value for i, value in enumerate(params)}
-    return text(sql % tuple(f"(:{name})" for name in values)).bindparams(**values)
-
-
-def _release(session: Session) -> None:
-    """Flush a joined session, and release its savepoint. A second call does nothing unless there is new work."""
-    if _RELEASED in session.info and not (session.in_transaction() or session.new or session.dirty or session.deleted):
-        return  # another commit would only run the application's listeners again
-    session.info[_RELEASED] = True
-    try:
-        session.commit()
-    except DBAPIError as error:
-        if sqlstate(error) in ("3B001", "25P01"):  # the savepoint has ended together with the transaction
-            raise Permanent(TAKEN_OVER) from None
-        if sqlstate(error) == "25P02":
-            session.rollback()  # otherwise SQLAlchemy rejects even a rollback to an outer savepoint
-            raise JetboxError(ABORTED) from None
-        raise
+    return text(sql % tuple(f"(:{name})" for name in values)).bindparams(**values).execution_options(**{OWN: True})
 
 
 @contextmanager
-def _joined(session: Any, connection: Connection) -> Iterator[None]:
-    """Confine a synchronous session to the transaction of connection, and make it unusable afterwards."""
-    choose_bind, close = session.get_bind, session.close
-
-    def get_bind(*args: Any, **kwargs: Any) -> Any:  # binds or a subclass could otherwise choose a second connection
-        bind = choose_bind(*args, **kwargs)
-        if bind.engine.pool is not connection.engine.pool:
-            return bind
-        theirs, ours = (b.get_execution_options().get("schema_translate_map") for b in (bind, connection))
-        if theirs and theirs != ours:
-            raise JetboxError("a job has only one connection: set schema_translate_map on the statement, not on a bind")
-        return connection
-
-    session.get_bind, session.info[_CONNECTION] = get_bind, connection
-    session.close = session.expunge_all  # leaving `with session:` must not discard the work of a job that succeeds
+def _ending(joined: Joined) -> Iterator[None]:
     try:
         yield
-        _release(session)
     except BaseException:
-        session.get_bind = refuse
-        try:
-            close()
-        except Exception:  # the savepoint is gone, or another task is using the session; the first error says why
-            connection.invalidate()
+        joined.end(failed=True)
         raise
-    else:
-        close()
+    joined.end(failed=False)
+
+
+@contextmanager
+def _revoking(joined: Joined) -> Iterator[None]:
+    """Enclose a job's code, which must not end the transaction."""
+    try:
+        with _ending(joined):
+            yield
     finally:
-        session.get_bind = session.begin = refuse
-        session.autobegin = False
+        if joined.is_taken_over():
+            raise Permanent(TAKEN_OVER)
 
 
 def _refresh(session: Session) -> None:
@@ -127,7 +99,11 @@ def _refresh(session: Session) -> None:
 class _Sessions(Adapter):
     """The synchronous implementation. The asynchronous adapter runs it in greenlets, as SQLAlchemy itself does."""
 
-    _sessions: Any
+    def __init__(self, source: Any, make_factory: Callable[[Any], Any]) -> None:
+        factory = getattr(source, "session_factory", source)
+        self._sessions = factory if callable(factory) else make_factory(factory)
+        self._scoped = source
+        self._registry = JobRegistry.install(source) if factory is not source else None
 
     @property
     def _engine(self) -> Engine:
@@ -199,51 +175,72 @@ class _Sessions(Adapter):
 
         event.listen(self._engine, "checkout", checkout)
 
-    @contextmanager
-    def _session(self, connection: Connection) -> Iterator[Any]:
+    def _check_setup(self) -> None:
+        warn_about_other_scoped_sessions(self._engine)
+
+    def _join(self, connection: Connection, guard: StatementGuard) -> tuple[Any, Joined]:
         session = self._sessions(bind=self._bind(connection), join_transaction_mode="create_savepoint")
-        with _joined(getattr(session, "sync_session", session), connection):
-            yield session
+        return session, Joined(getattr(session, "sync_session", session), connection, guard)
 
     def _bind(self, connection: Connection) -> Any:
         return connection
 
     @contextmanager
     def _transaction(self) -> Iterator[Any]:
+        """The only place that takes a connection from the pool for the application's code, and returns it."""
         with self._engine.connect() as connection:
             connection.execution_options(isolation_level="READ COMMITTED")
-            with connection.begin() as transaction:
-                with StatementGuard(connection), self._session(connection) as session:
-                    yield session
-                if not transaction.is_active:
-                    raise JetboxError(TAKEN_OVER)
+            guard, committing = StatementGuard(connection), False
+            try:
+                with connection.begin() as transaction:
+                    session, joined = self._join(connection, guard)
+                    with guard, _ending(joined):
+                        yield session
+                    if not transaction.is_active:
+                        raise JetboxError(TAKEN_OVER)
+                    committing = not connection.invalidated
+                joined.has_committed = True
+            except Exception as error:
+                if committing and (connection.invalidated or isinstance(error, OSError)):
+                    mark_outcome_unknown(error)
+                raise
+            finally:
+                guard.close_if_reachable()
 
     @contextmanager
     def _savepoint(self, tx: Session | Connection) -> Iterator[Any]:
         if isinstance(tx, Session):
             tx.flush()
         connection = tx.connection() if isinstance(tx, Session) else tx
-        with connection.begin_nested(), StatementGuard(connection, reopen=True), self._session(connection) as session:
+        guard = StatementGuard(connection, reopen=True)
+        session, joined = self._join(connection, guard)
+        with connection.begin_nested(), guard, _ending(joined):
             yield session
+        joined.has_committed = True
         if isinstance(tx, Session):
             _refresh(tx)
 
     def _underlying(self, tx: Any) -> Any:
-        return tx.bind if _CONNECTION in tx.info else tx
+        return tx.bind if Joined.of(tx) else tx
+
+    def _ambient(self, tx: Any, joined: Joined) -> AbstractContextManager[None]:
+        return self._registry.providing(tx, joined) if self._registry else nullcontext()
 
     def _discarder(self, tx: Any) -> Callable[[], Awaitable[None]] | None:
-        async def discard() -> None:
-            if not ((connection := tx.info[_CONNECTION]).closed or connection.invalidated):
-                connection.detach()
+        if not (joined := Joined.of(tx)):
+            return None
 
-        return discard if _CONNECTION in tx.info else None
+        async def discard() -> None:
+            if not (joined.connection.closed or joined.connection.invalidated):
+                joined.connection.detach()
+
+        return discard
 
 
 class SQLAlchemy(_Sessions):
-    def __init__(self, engine: Engine | sessionmaker[Any]) -> None:
-        """Pass the application's sessionmaker, so that jobs get its class, options and listeners."""
-        maker: Any = getattr(engine, "session_factory", engine)
-        self._sessions = maker if callable(maker) else sessionmaker(maker)
+    def __init__(self, engine: Engine | sessionmaker[Any] | scoped_session[Any]) -> None:
+        """Pass the application's scoped session or sessionmaker, so that jobs get its class, options and listeners."""
+        super().__init__(engine, sessionmaker)
 
     def query(self, tx: Session, sql: str, params: Params) -> list[str]:
         with self._watching_pool(tx):
@@ -255,9 +252,25 @@ class SQLAlchemy(_Sessions):
     def _nested(self, tx: Any) -> Scope:
         return self._savepoint(tx() if isinstance(tx, scoped_session) else tx)
 
+    @contextmanager
+    def _job_scope(self, in_test: bool) -> Iterator[None]:
+        try:
+            yield
+        finally:
+            if self._registry and self._registry.is_local() and not in_test:  # as after a request
+                self._scoped.remove()
+
+    @contextmanager
+    def _lent(self, tx: Any) -> Iterator[None]:
+        if joined := Joined.of(tx):
+            with self._ambient(tx, joined), _revoking(joined):
+                yield
+        else:  # a subclass has opened the transaction
+            yield
+
     async def _flush(self, tx: Any) -> None:
-        if _CONNECTION in tx.info:
-            _release(tx)
+        if joined := Joined.of(tx):
+            joined.release()
 
 
 @asynccontextmanager
@@ -275,12 +288,11 @@ async def _in_greenlets(scope: AbstractContextManager[Any]) -> AsyncIterator[Any
 
 
 class AsyncSQLAlchemy(_Sessions):
-    def __init__(self, engine: "AsyncEngine | async_sessionmaker[Any]") -> None:
-        """Pass the application's async_sessionmaker, so that jobs get its class, options and listeners."""
+    def __init__(self, engine: "AsyncEngine | async_sessionmaker[Any] | async_scoped_session[Any]") -> None:
+        """Pass the application's scoped session or sessionmaker, so that jobs get its class, options and listeners."""
         from sqlalchemy.ext.asyncio import async_sessionmaker  # needs greenlet, which synchronous applications may lack
 
-        maker: Any = getattr(engine, "session_factory", engine)
-        self._sessions = maker if callable(maker) else async_sessionmaker(maker, expire_on_commit=False)
+        super().__init__(engine, partial(async_sessionmaker, expire_on_commit=False))
 
     async def aquery(self, tx: "AsyncSession", sql: str, params: Params) -> list[str]:
         with self._watching_pool(tx):
@@ -298,9 +310,26 @@ class AsyncSQLAlchemy(_Sessions):
         tx = tx() if callable(tx) else tx  # an async_scoped_session
         return _in_greenlets(self._savepoint(tx.sync_session if hasattr(tx, "sync_session") else tx.sync_connection))
 
+    @asynccontextmanager
+    async def _job_scope(self, in_test: bool) -> AsyncIterator[None]:
+        try:
+            yield
+        finally:
+            if self._registry and self._registry.is_local() and not in_test:  # as after a request
+                await self._scoped.remove()
+
+    @asynccontextmanager
+    async def _lent(self, tx: Any) -> AsyncIterator[None]:
+        if joined := Joined.of(tx):
+            with self._ambient(tx, joined):
+                async with _in_greenlets(_revoking(joined)):
+                    yield
+        else:  # a subclass has opened the transaction
+            yield
+
     async def _flush(self, tx: Any) -> None:
-        if _CONNECTION in tx.info:
-            await tx.run_sync(_release)
+        if joined := Joined.of(tx):
+            await greenlet_spawn(joined.release)
 
     def _query_unpooled(self, sql: str, params: Params) -> list[str]:
         # The application's event loop may be blocked.

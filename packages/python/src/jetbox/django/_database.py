@@ -9,8 +9,20 @@ from django.db.backends.signals import connection_created
 
 from .._connection import connection_string
 from .._coroutines import Scope
-from .._database import Adapter, Params, has_label, label_session, warning_about_long_wait
+from .._database import (
+    ABORTED,
+    UNFINISHED,
+    Adapter,
+    Params,
+    has_label,
+    label_session,
+    mark_outcome_unknown,
+    warning_about_long_wait,
+)
 from .._outcomes import JetboxError
+from ._confinement import confined
+
+_IN_ERROR = 3  # libpq's status of an aborted transaction, in psycopg 2 and 3
 
 
 class DjangoDatabase(Adapter):
@@ -54,8 +66,41 @@ class DjangoDatabase(Adapter):
 
     @contextmanager
     def _atomic(self) -> Iterator[None]:
-        with fresh_connections(), transaction.atomic(self.alias):  # BEGIN is not sent until the first statement
-            yield
+        """The only place that opens a task's transaction, and lets Django reuse the connection afterwards."""
+        wrapper, raw = connections[self.alias], None
+        with fresh_connections():
+            depth = len(wrapper.atomic_blocks)
+            try:
+                with transaction.atomic(self.alias):  # BEGIN is not sent until the first statement
+                    yield
+                    if wrapper.connection.info.transaction_status == _IN_ERROR:  # COMMIT would silently roll back
+                        raise JetboxError(ABORTED)
+                    raw = wrapper.connection
+            except Exception as error:
+                if raw and raw.closed:
+                    mark_outcome_unknown(error)
+                raise
+            finally:
+                if len(wrapper.atomic_blocks) > depth:  # Django would not reconnect until that block has ended
+                    _disconnect(wrapper)
+                    del connections[self.alias]
+
+    @contextmanager
+    def _lent(self, tx: None) -> Iterator[None]:
+        wrapper = connections[self.alias]
+        depth = len(wrapper.atomic_blocks)
+        try:
+            with confined(wrapper):
+                yield
+        except BaseException:
+            if not wrapper.closed_in_transaction:
+                wrapper.needs_rollback = False  # lets jetbox inspect the transaction, which the error still rolls back
+            raise
+        if len(wrapper.atomic_blocks) > depth:
+            raise JetboxError(UNFINISHED)
+
+    def _on_commit(self, tx: None, callback: Callable[[], None]) -> None:
+        transaction.on_commit(callback, self.alias)
 
     def _scripted_transaction(self) -> Scope | None:
         return self._atomic() if connections[self.alias].Database.__name__ == "psycopg" else None
@@ -100,13 +145,21 @@ class DjangoDatabase(Adapter):
         wrapper = connections[self.alias]
 
         async def discard() -> None:
-            wrapper.inc_thread_sharing()
-            try:
-                wrapper.close()  # Django does not reconnect until the task has left its atomic block
-            finally:
-                wrapper.dec_thread_sharing()
+            _disconnect(wrapper)  # Django does not reconnect until the task has left its atomic block
 
         return discard
+
+
+def _disconnect(wrapper: Any) -> None:
+    """Close a connection from any thread. wrapper.close alone would give it to Django's pool while it is open."""
+    if raw := wrapper.connection:
+        with getattr(raw, "lock", nullcontext()):  # psycopg 3 may crash if it is closed during a statement
+            raw.pgconn.finish() if hasattr(raw, "pgconn") else raw.close()
+    wrapper.inc_thread_sharing()
+    try:
+        wrapper.close()
+    finally:
+        wrapper.dec_thread_sharing()
 
 
 @contextmanager

@@ -8,14 +8,15 @@ import threading
 import time
 from contextlib import suppress
 from contextvars import ContextVar
+from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.core.cache import caches
-from django.db import connection
+from django.db import connection, transaction
 from django.dispatch import Signal
 
-from jetbox import Interrupted
+from jetbox import Interrupted, JetboxError
 from jetbox.django import current_job, options
 
 from ..framework import task
@@ -88,6 +89,34 @@ def overlap(seconds: int, crash: bool = False) -> object:
             cursor.execute("SELECT pg_sleep(%s)", [_SLOW])
         cursor.execute("SELECT pg_sleep(%s)", [seconds])
     raise ValueError("too late")
+
+
+@task
+@options(transactional=True, retry_delay="10ms", max_attempts=2)
+def leave_a_block_open() -> None:
+    record(f"open block {current_job().id}", 0)
+    if current_job().attempt == 1:
+        transaction.atomic().__enter__()
+
+
+@task
+@options(transactional=True, max_attempts=1)
+def keep_a_cursor() -> None:
+    cursor: Any = connection.cursor()
+
+    def use_it() -> None:
+        try:
+            cursor.execute("SELECT 1")
+        except JetboxError:
+            record(f"refused {current_job().id}", 0)
+
+    transaction.on_commit(use_it)
+
+
+@task
+@options(transactional=True, max_attempts=1)
+def escape() -> None:
+    asyncio.run(sync_to_async(record)(f"escaped {current_job().id}", 0))
 
 
 @task(queue_name="bulk")

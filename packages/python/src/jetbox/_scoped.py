@@ -1,0 +1,91 @@
+"""Makes the application's scoped_session or async_scoped_session return the session of the running job."""
+
+import asyncio
+import gc
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any
+
+from sqlalchemy import Engine
+from sqlalchemy.util import ThreadLocalRegistry
+
+from ._daemon import warn_once
+from ._joined import Joined
+
+
+class JobRegistry:
+    """Wraps the registry of a scoped session. Outside a transactional job, it changes nothing.
+
+    It uses a context variable instead of the application's scope, so that it also covers the tasks that a job starts.
+    """
+
+    def __init__(self, registry: Any) -> None:
+        self._registry = registry
+        self._job: ContextVar[tuple[Any, Joined] | None] = ContextVar("jetbox_session", default=None)
+
+    @staticmethod
+    def install(scoped: Any) -> "JobRegistry":
+        registry = scoped.registry if isinstance(scoped.registry, JobRegistry) else JobRegistry(scoped.registry)
+        scoped.registry = registry
+        return registry
+
+    @contextmanager
+    def providing(self, session: Any, joined: Joined) -> Iterator[None]:
+        joined.share()
+        token = self._job.set((session, joined))
+        try:
+            yield
+        finally:
+            self._job.reset(token)
+
+    def is_local(self) -> bool:
+        """Report whether the application's scope is the job's own task or thread, which no concurrent job shares."""
+        scope = getattr(self._registry, "scopefunc", None)
+        if asyncio._get_running_loop():
+            return scope is asyncio.current_task
+        return isinstance(self._registry, ThreadLocalRegistry) or scope is threading.get_ident
+
+    def _session(self) -> Any:
+        """Work that outlives a commit gets its own session again. After a rollback, it keeps the unusable session."""
+        job = self._job.get()
+        return job[0] if job and not job[1].has_committed else None
+
+    def __call__(self) -> Any:
+        session = self._session()
+        return self._registry() if session is None else session
+
+    def has(self) -> bool:
+        """The job's session does not count, because remove() would discard its pending changes."""
+        return self._session() is None and self._registry.has()
+
+    def set(self, session: Any) -> None:
+        if self._session() is None:
+            self._registry.set(session)
+        else:
+            warn_once(
+                "a transactional job has created a session by passing arguments to its scoped session, so that "
+                "session is outside the job's transaction: call the scoped session without arguments"
+            )
+
+    def clear(self) -> None:
+        if self._session() is None:
+            self._registry.clear()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "_registry"), name)
+
+
+def warn_about_other_scoped_sessions(engine: Engine) -> None:
+    """Warn if a scoped session on engine was not given to an adapter. SQLAlchemy keeps no list of them."""
+    objects = gc.get_objects()
+    names = {"scoped_session", "async_scoped_session"}  # importing the latter would need greenlet
+    kinds = {kind for kind in set(map(type, objects)) if any(base.__name__ in names for base in kind.__mro__)}
+    for scoped in (candidate for candidate in objects if type(candidate) in kinds):
+        bind = getattr(getattr(scoped, "session_factory", None), "kw", {}).get("bind")
+        if getattr(bind, "pool", None) is engine.pool and not isinstance(scoped.registry, JobRegistry):
+            warn_once(
+                "the application has a scoped session whose changes are outside the transactions of jobs, so a retry "
+                "repeats them: pass the scoped session to the adapter, instead of its sessionmaker or engine"
+            )
