@@ -1,23 +1,32 @@
 -- Migrates from MassTransit's outbox table. urn:message:Shop:OrderPlaced becomes the subject jobs.Shop.OrderPlaced, and
 -- the nested type Shop:Orders+Placed becomes jobs.Shop.Orders-Placed. A message with an EnqueueTime is scheduled for
--- that time. MassTransit deletes the rows that it has sent, so this script copies all remaining rows. Turn off its
--- delivery service first, or it sends them too. You have to delete old rows yourself.
+-- that time. The payload is the Body, which by default is MassTransit's envelope with your message in the field "message". A body
+-- that is not JSON, such as XML, becomes a JSON string.
+--
+-- The script copies all rows that MassTransit has not sent. Turn off its delivery service first, or it sends them too. You have to
+-- delete old rows yourself.
 BEGIN;
-CREATE FUNCTION masstransit_subject(types text) RETURNS text LANGUAGE sql AS $$
-	SELECT 'jobs.' || btrim(regexp_replace(translate(substr(split_part(types, ';', 1), length('urn:message:') + 1), ':', '.'), '[^A-Za-z0-9_.-]+', '-', 'g'), '-')
-$$;
-CREATE FUNCTION masstransit_to_jetbox() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
-	IF NEW."EnqueueTime" > now() THEN
-		PERFORM jetbox.schedule(masstransit_subject(NEW."MessageType"), NEW."Body"::json, NEW."EnqueueTime", message_id => NEW."MessageId");
+CREATE FUNCTION masstransit_enqueue(m "OutboxMessage") RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+	name CONSTANT text := translate(regexp_replace(split_part(m."MessageType", ';', 1), '^urn:message:', ''), ':', '.');
+	subject CONSTANT text := 'jobs.' || btrim(regexp_replace(name, '[^A-Za-z0-9_.-]+', '-', 'g'), '-');
+	body CONSTANT json := CASE WHEN m."ContentType" ~* '[/+]json' THEN m."Body"::json ELSE to_json(m."Body") END;
+BEGIN
+	IF m."EnqueueTime" > now() THEN
+		PERFORM jetbox.schedule(subject, body, m."EnqueueTime", message_id => m."MessageId");
 	ELSE
-		INSERT INTO jetbox.outbox (message_id, subject, payload) VALUES (NEW."MessageId", masstransit_subject(NEW."MessageType"), NEW."Body"::json);
+		PERFORM jetbox.enqueue(subject, body, message_id => m."MessageId");
 	END IF;
+END $$;
+CREATE FUNCTION masstransit_to_jetbox() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+	PERFORM masstransit_enqueue(NEW);
 	RETURN NULL;
 END $$;
 CREATE TRIGGER to_jetbox AFTER INSERT ON "OutboxMessage" FOR EACH ROW EXECUTE FUNCTION masstransit_to_jetbox();
-INSERT INTO jetbox.outbox (message_id, subject, payload)
-SELECT "MessageId", masstransit_subject("MessageType"), "Body"::json FROM "OutboxMessage"
-WHERE "EnqueueTime" > now() IS NOT TRUE ORDER BY "SequenceNumber";
-SELECT count(jetbox.schedule(masstransit_subject("MessageType"), "Body"::json, "EnqueueTime", message_id => "MessageId"))
-FROM "OutboxMessage" WHERE "EnqueueTime" > now();
+-- A consumer's messages stay in the table until all of them have been sent. InboxState records how far it has got.
+DO $$ BEGIN
+	PERFORM masstransit_enqueue(m) FROM "OutboxMessage" m WHERE NOT EXISTS (SELECT FROM "InboxState" s
+		WHERE (s."MessageId", s."ConsumerId") = (m."InboxMessageId", m."InboxConsumerId") AND s."LastSequenceNumber" >= m."SequenceNumber")
+	ORDER BY m."SequenceNumber";
+END $$;
 COMMIT;

@@ -3,10 +3,10 @@
 -- TRIGGER blocks writers until the COMMIT, so no row is missed or copied twice.
 BEGIN;
 CREATE FUNCTION to_jetbox() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
-	INSERT INTO jetbox.outbox (message_id, subject, key, payload) VALUES (NEW.id, 'jobs.' || NEW.type, NEW.aggregate_id, NEW.payload);
+	INSERT INTO jetbox.outbox (message_id, subject, key, payload) VALUES (NEW.id, 'jobs.' || NEW.type, NEW.aggregate_id, NEW.payload::json);
 	RETURN NULL;
 END $$;
 CREATE TRIGGER to_jetbox AFTER INSERT ON outbox_events FOR EACH ROW EXECUTE FUNCTION to_jetbox();
 INSERT INTO jetbox.outbox (message_id, subject, key, payload)
-SELECT id, 'jobs.' || type, aggregate_id, payload FROM outbox_events WHERE sent_at IS NULL ORDER BY created_at;
+SELECT id, 'jobs.' || type, aggregate_id, payload::json FROM outbox_events WHERE sent_at IS NULL ORDER BY created_at;
 COMMIT;
