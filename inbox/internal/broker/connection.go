@@ -129,8 +129,8 @@ func (c *Connection) awaitConsumer(ctx context.Context) error {
 	return nil
 }
 
-// pull receives up to n deliveries. If ctx is done or the consumer fails, it still receives the messages that NATS has
-// already sent.
+// pull receives up to n deliveries. If ctx is done, the consumer fails or the payloads reach their limit, it still receives the
+// messages that NATS has already sent, because only messages in flight are kept alive.
 func (c *Connection) pull(ctx context.Context, n int, accept func(*delivery.Delivery)) error {
 	pulling, end := context.WithCancelCause(ctx)
 	defer end(nil)
@@ -138,7 +138,14 @@ func (c *Connection) pull(ctx context.Context, n int, accept func(*delivery.Deli
 	// server has moved to another one. Otherwise NATS would deliver the relay's next messages to that request, and they would be stuck until
 	// AckWait has passed.
 	size := streams.PullWithin(c.allows, c.conn.MaxPayload(), n, wait.MaxSilence/2)
-	consuming, err := c.consumer.Consume(func(m jetstream.Msg) { c.receive(ctx, m, accept) },
+	full, draining := make(chan struct{}, 1), make(chan struct{})
+	receive := func(m jetstream.Msg) {
+		if c.receive(ctx, m, accept); c.inflight.isFull() {
+			wait.Signal(full)
+			<-draining // until then, Consume would request more messages
+		}
+	}
+	consuming, err := c.consumer.Consume(receive,
 		jetstream.StopAfter(n), jetstream.PullExpiry(size.Expires),
 		jetstream.PullMaxMessagesWithBytesLimit(size.Batch, size.MaxBytes),
 		jetstream.ConsumeErrHandler(func(_ jetstream.ConsumeContext, err error) {
@@ -154,6 +161,8 @@ func (c *Connection) pull(ctx context.Context, n int, accept func(*delivery.Deli
 	case <-closed:
 	case <-c.enough:
 		c.awaitLull()
+	case <-full:
+		c.awaitLull()
 	case <-pulling.Done():
 		if ctx.Err() == nil {
 			err = context.Cause(pulling)
@@ -162,6 +171,7 @@ func (c *Connection) pull(ctx context.Context, n int, accept func(*delivery.Deli
 		}
 	}
 	consuming.Drain()
+	close(draining)
 	select {
 	case <-closed:
 	case <-time.After(5 * time.Second): // the connection is down, so no more messages will arrive
@@ -241,7 +251,6 @@ func (c *Connection) isForAnotherConsumer(subject string) bool {
 }
 
 func (c *Connection) take(ctx context.Context, d *delivery.Delivery, accept func(*delivery.Delivery)) {
-	c.inflight.waitForBytes(ctx)
 	c.inflight.add(d)
 	c.cfg.Metrics.Arrived(d)
 	accept(d)

@@ -33,9 +33,9 @@ type inflight struct {
 	skipped int // grows while deliveries are settled without running, as after a bulk cancellation, and shrinks quickly otherwise
 }
 
-// newInflight returns an inflight that is limited to 32 MB of payloads. While a handler runs, the worker holds up to
-// four copies of a payload: in the NATS client, the handler, the statement and the Postgres write buffer. Garbage
-// collection can double that.
+// newInflight returns an inflight that is limited to 32 MB of payloads, plus the rest of the request that reaches this limit.
+// While a handler runs, the worker holds up to four copies of a payload: in the NATS client, the handler, the statement and the
+// Postgres write buffer. Garbage collection can double that.
 func newInflight(limit, maxLimit int) *inflight {
 	return &inflight{limit: limit, maxLimit: maxLimit, maxBytes: 32 << 20, freed: make(chan struct{}, 1), all: map[jetstream.Msg]*delivery.Delivery{}}
 }
@@ -82,7 +82,9 @@ func (f *inflight) waitForRoom(ctx context.Context, backlogged func() bool) (roo
 		limited, cancel := context.WithTimeout(ctx, maxRefillWait)
 		f.wait(limited, func() bool {
 			limit := max(min(f.limit+f.settled.at(time.Now()), f.maxLimit), f.skipped/4) // skipped deliveries need no call slot
-			room = limit - len(f.all)
+			if room = limit - len(f.all); f.bytes >= f.maxBytes {
+				room = 0
+			}
 			plenty = room > 0 && room >= limit/2
 			return plenty
 		})
@@ -94,8 +96,11 @@ func (f *inflight) waitForRoom(ctx context.Context, backlogged func() bool) (roo
 	return 0
 }
 
-func (f *inflight) waitForBytes(ctx context.Context) {
-	f.wait(ctx, func() bool { return f.bytes < f.maxBytes })
+// isFull reports whether the payloads in flight have reached their limit.
+func (f *inflight) isFull() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.bytes >= f.maxBytes
 }
 
 // wait blocks until cond returns true or ctx is done. It calls cond with f.mu held.

@@ -67,7 +67,7 @@ func TestInflight_WaitsWhileTooManyBytesAreInHand(t *testing.T) {
 		d := &delivery.Delivery{Message: delivery.Message{Msg: &fakeMsg{data: make([]byte, 100)}}}
 		f.add(d)
 		waited := make(chan struct{})
-		go func() { f.waitForBytes(t.Context()); close(waited) }()
+		go func() { f.waitForRoom(t.Context(), new(atomic.Bool).Load); close(waited) }()
 		synctest.Wait()
 		select {
 		case <-waited:

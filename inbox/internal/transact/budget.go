@@ -7,7 +7,7 @@ import (
 )
 
 // Spare is the number of a pool's connections that handlers do not use. They are for short statements, such as
-// maintenance, health checks and the results of external calls.
+// maintenance, health checks, the results of external calls, and the queries that handlers run on the pool.
 const Spare = 2
 
 // Budget divides the connections on which handlers run among the queues of one worker.
@@ -46,7 +46,7 @@ func (b *Budget) NewShare() *Share {
 func (b *Budget) Fit(connections int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.size = max(connections-Spare, 2)
+	b.size = max(connections-Spare, min(connections-1, 2), 1) // a pool of two or three keeps one spare connection
 	b.grant()
 }
 
