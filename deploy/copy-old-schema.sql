@@ -7,6 +7,7 @@
 --
 -- The relay then publishes the whole outbox again, and workers skip the messages that are in the inbox.
 BEGIN;
+UPDATE jetbox.inbox_retention SET first_week = least(first_week, '2025-12-01'); -- the old inbox may have forgotten any ID since then
 INSERT INTO jetbox.inbox (message_id, consumer, day, subject, result, processed_at)
 	SELECT message_id, consumer, day, subject, result, processed_at FROM jetbox_old.inbox WHERE jetbox.inbox_covers(day);
 INSERT INTO jetbox.dead_letter SELECT * FROM jetbox_old.dead_letter;

@@ -22,7 +22,6 @@ func TestWorker_MakesADeadLetterOfWhatItCannotHandle(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
 	old := uuid.MustParse("01000000-0000-7000-8000-000000000001")
-	future := uuid.MustParse("7fffffff-0000-7000-8000-000000000001")
 	deep := strings.Repeat("[", 9000) + strings.Repeat("]", 9000)
 	type strict struct{ N int }
 	cases := map[string]struct {
@@ -68,11 +67,6 @@ func TestWorker_MakesADeadLetterOfWhatItCannotHandle(t *testing.T) {
 		}, []string{"no handler"}, "payload_bytes"},
 		"too old": {
 			func(e *env, _ uuid.UUID) *nats.Msg { return wireMsg(e.subject("n"), old, `{}`) },
-			[]string{"too old or too new"},
-			"payload",
-		},
-		"too new": {
-			func(e *env, _ uuid.UUID) *nats.Msg { return wireMsg(e.subject("n"), future, `{}`) },
 			[]string{"too old or too new"},
 			"payload",
 		},

@@ -10,7 +10,6 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/broker"
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
-	"github.com/jetboxhq/jetbox/internal/uuidv7"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -97,7 +96,7 @@ func (s *session) receive(d *delivery.Delivery, connected time.Time) (suspect bo
 	if !s.others.Crashed || !d.MayPredate(connected) {
 		return false
 	}
-	enqueued, known := uuidv7.Time(d.Env.ID)
+	enqueued, known := d.EnqueuedAt()
 	if !known {
 		enqueued = connected
 	}

@@ -1,7 +1,7 @@
 -- The inbox's partitions, and how long the inbox remembers a message.
 --
--- A message is recorded in the weekly partition for the timestamp in its ID. Without that partition, nobody can tell whether the message
--- has been processed, so it is refused, unless its ID is pinned. A pinned ID is treated like an ID without a timestamp: it is recorded
+-- A message is recorded in the weekly partition for the timestamp in its ID. If that partition has been dropped, nobody can tell whether the
+-- message has been processed, so it is refused, unless its ID is pinned. A pinned ID is treated like an ID without a timestamp: it is recorded
 -- in the partition inbox_foreign, whose rows expire by the time of processing. An ID is pinned:
 --
 --   - when its partition is dropped while Postgres holds a copy of the job. Its records move to inbox_foreign in the same transaction,
@@ -9,6 +9,10 @@
 --   - when its job leaves jetbox.scheduled or ends its batch, or an operator redrives it, and it has no partition.
 --   - when an application passes it to enqueue_many for a job of another day: see admit_ids.
 --   - when a subscription imports an event whose ID is too far in the future to have a partition.
+--   - when it is recorded before its partition has been created: see check_pin.
+--
+-- An ID whose partition has never existed cannot have been forgotten, so it is recorded in inbox_foreign even without a pin. One hash
+-- in 64 looks like a UUIDv7, usually of another century.
 
 -- id_day returns the UTC day in a UUIDv7, or -infinity for any other ID.
 CREATE OR REPLACE FUNCTION jetbox.id_day(id uuid) RETURNS date LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
@@ -23,10 +27,15 @@ CREATE OR REPLACE FUNCTION jetbox.inbox_day(id uuid) RETURNS date LANGUAGE sql S
 		WHEN '-infinity' THEN '-infinity' ELSE jetbox.look_up_day(id) END
 $$;
 
+-- look_up_day is the part of inbox_day that reads tables. A scheduled job keeps its day, because its partition will exist when it is due.
 CREATE OR REPLACE FUNCTION jetbox.look_up_day(id uuid) RETURNS date
 LANGUAGE plpgsql STABLE PARALLEL SAFE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off AS $$
+DECLARE
+	day CONSTANT date := jetbox.id_day(id);
 BEGIN
-	RETURN CASE WHEN EXISTS (SELECT FROM jetbox.pinned_id p WHERE p.message_id = id) THEN '-infinity' ELSE jetbox.id_day(id) END;
+	RETURN CASE WHEN EXISTS (SELECT FROM jetbox.pinned_id p WHERE p.message_id = id) OR day < (SELECT r.first_week FROM jetbox.inbox_retention r)
+		OR day > current_date + 1 AND NOT jetbox.inbox_covers(day) AND NOT EXISTS (SELECT FROM jetbox.scheduled s WHERE s.message_id = look_up_day.id)
+		THEN '-infinity' ELSE day END;
 END $$;
 
 -- inbox_covers reports whether the inbox can tell if a message with that partition key was processed.
@@ -67,11 +76,18 @@ END $$;
 
 -- check_pin keeps an ID pinned until the transaction that records it in inbox_foreign has ended. If the pin has just been removed,
 -- no lookup would find the record, so the transaction has to start again.
+--
+-- An ID whose partition has not been created yet is pinned now, so that unpin_ids moves its record there later. IDs from the
+-- distant future need no pin, because their records expire first.
 CREATE OR REPLACE FUNCTION jetbox.check_pin() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off AS $$
 BEGIN
 	PERFORM FROM jetbox.pinned_id p WHERE p.message_id = NEW.message_id FOR KEY SHARE;
-	IF NOT FOUND THEN
+	IF FOUND THEN
+		RETURN NEW;
+	ELSIF jetbox.look_up_day(NEW.message_id) <> '-infinity' THEN
 		RAISE EXCEPTION 'message % has moved to another partition of the inbox: retry the transaction', NEW.message_id USING ERRCODE = 'serialization_failure';
+	ELSIF jetbox.id_day(NEW.message_id) BETWEEN current_date AND current_date + interval '10 years' THEN
+		INSERT INTO jetbox.pinned_id (message_id) VALUES (NEW.message_id) ON CONFLICT DO NOTHING;
 	END IF;
 	RETURN NEW;
 END $$;
@@ -119,6 +135,7 @@ BEGIN
 		first_day := date_trunc('week', today - greatest(retention, '2 days'))::date;
 		end_day := first_day;
 	END IF;
+	UPDATE jetbox.inbox_retention r SET first_week = first_day WHERE r.first_week IS NULL OR r.first_week > first_day;
 	WHILE end_day <= today + ahead LOOP
 		EXECUTE format('CREATE TABLE jetbox.inbox_%s (LIKE jetbox.inbox INCLUDING DEFAULTS INCLUDING CONSTRAINTS)',
 			to_char(end_day, 'YYYYMMDD'));

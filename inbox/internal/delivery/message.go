@@ -68,8 +68,17 @@ func (d *Delivery) Redelivered() bool { return d.Meta.NumDelivered > 1 }
 // MayPredate reports whether the message may have been enqueued before t. It always returns true if the message's ID
 // contains no timestamp, or if the timestamp is a scheduled time in the future.
 func (d *Delivery) MayPredate(t time.Time) bool {
-	enqueued, known := uuidv7.Time(d.Env.ID)
-	return !known || enqueued.Before(t) || enqueued.After(d.Arrived.Add(time.Minute))
+	enqueued, known := d.EnqueuedAt()
+	return !known || enqueued.Before(t)
+}
+
+// EnqueuedAt returns the timestamp in the message's ID. It returns the zero time and false if there is none, or if it is in the future,
+// as in the ID of a job that was moved to an earlier time, or in a hash that looks like a UUIDv7.
+func (d *Delivery) EnqueuedAt() (time.Time, bool) {
+	if at, known := uuidv7.Time(d.Env.ID); known && at.Before(d.Arrived.Add(time.Minute)) {
+		return at, true
+	}
+	return time.Time{}, false
 }
 
 // DueAt returns when the message was enqueued or, if it was scheduled, when it was due. The result is zero if that is unknown.
@@ -79,10 +88,8 @@ func (d *Delivery) DueAt() time.Time {
 			return at
 		}
 	}
-	if at, known := uuidv7.Time(d.Env.ID); known && at.Before(d.Arrived.Add(time.Minute)) { // the steps of a moved job can have IDs in the future
-		return at
-	}
-	return time.Time{}
+	at, _ := d.EnqueuedAt()
+	return at
 }
 
 // HasTurn reports whether the message has waited in Postgres for its turn.

@@ -8,7 +8,6 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/internal/streams"
-	"github.com/jetboxhq/jetbox/internal/uuidv7"
 )
 
 // migrations/functions/unhandled.sql explains what happens to a message without a handler.
@@ -44,7 +43,7 @@ func (l *load) findHandlers(b *pgx.Batch) {
 
 // age returns the time since d was enqueued. If its ID has no timestamp, the result is longer than any timeout.
 func age(d *delivery.Delivery) time.Duration {
-	enqueued, _ := uuidv7.Time(d.Env.ID)
+	enqueued, _ := d.EnqueuedAt()
 	return time.Since(enqueued)
 }
 

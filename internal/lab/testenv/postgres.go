@@ -201,8 +201,11 @@ func fillTemplate(ctx context.Context, cfg *pgx.ConnConfig) error {
 	if err := execute(ctx, cfg, neighboursSQL); err != nil {
 		return err
 	}
-	_, err := migrations.Up(ctx, cfg)
-	return err
+	if _, err := migrations.Up(ctx, cfg); err != nil {
+		return err
+	}
+	// Pretend that the database is old, so that the inbox may have forgotten the old IDs that tests make up.
+	return execute(ctx, cfg, `UPDATE jetbox.inbox_retention SET first_week = '2001-01-01'`)
 }
 
 func (db *database) make(ctx context.Context, name, template string) error {
