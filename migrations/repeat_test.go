@@ -20,7 +20,7 @@ const mistakeSQL = `
 CREATE FUNCTION mistake(cron text) RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
 	PERFORM jetbox.every('a', cron, 'jobs.a', '1');
-	RETURN '';
+	RETURN '= ' || (SELECT r.cron FROM jetbox.repeat r);
 EXCEPTION WHEN invalid_parameter_value THEN
 	RETURN SQLERRM;
 END $$`
@@ -47,10 +47,10 @@ func TestEvery_RefusesTheSameExpressionsAsTheRelay(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	pick := func(from ...string) string { return from[random.IntN(len(from))] }
 	value := func() string {
-		return pick("*", "0", "1", "2", "7", "12", "31", "59", fmt.Sprint(random.IntN(70)), "feb", "SAT", pick("L", "l", "1#1", "fri#L", "7#2", "8#1"))
+		return pick("*", "0", "1", "2", "7", "12", "31", "59", fmt.Sprint(random.IntN(70)), "feb", "SAT", pick("L", "l", "1#1", "fri#L", "7#2", "8#1", "5L", "satl", "?"))
 	}
 	field := func() string {
-		return value() + pick("", "", "-"+value()) + pick("", "", "/"+fmt.Sprint(random.IntN(33))) + pick("", "", "", ","+value())
+		return value() + pick("", "", "-"+value()) + pick("", "", "/"+pick(fmt.Sprint(random.IntN(33)), fmt.Sprint(random.IntN(33)), "7", "12", "24", "31", "60", "90")) + pick("", "", "", ","+value())
 	}
 	for range 4000 {
 		parts := []string{"*", "*", "*", "*", "*", "*"}[random.IntN(2):]
@@ -73,11 +73,18 @@ func TestEvery_RefusesTheSameExpressionsAsTheRelay(t *testing.T) {
 		if err == nil && times.Next(time.Now()).IsZero() {
 			t.Errorf("%q is accepted, but is never due", expr)
 		}
-		if (err == nil) != (mistakes[i] == "") {
+		stored, accepted := strings.CutPrefix(mistakes[i], "= ")
+		if (err == nil) != accepted {
 			t.Errorf("%q: Postgres says %q, Go says %v", expr, mistakes[i], err)
 		}
-		if err == nil {
+		if err == nil && accepted {
 			good++
+			same, err := cron.Parse(stored, "UTC")
+			for at, n := time.Now(), 0; n < 5; at, n = times.Next(at), n+1 {
+				if err != nil || !same.Next(at).Equal(times.Next(at)) {
+					t.Fatalf("%q is stored as %q, which has other times: %v", expr, stored, err)
+				}
+			}
 		}
 	}
 	if good < 500 || good > 3500 {
@@ -212,5 +219,43 @@ func TestEvery_KeepsAnOverdueRunIfTheNewExpressionIncludesIt(t *testing.T) {
 	}
 	if next := times.Next(ask[time.Time](t, db, `SELECT since FROM jetbox.repeat`)); !next.Equal(due) {
 		t.Errorf("the next run is for %v, want %v", next, due)
+	}
+}
+
+// The relay of an earlier release can read only the plain form.
+func TestEvery_StoresTheSyntaxOfOtherSchedulersInPlainForm(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	for typed, want := range map[string]string{
+		"0 0 12 ? * mon": "0 0 12 * * mon", "0 9 1 * ?": "0 9 1 * *", "0 9 ? * 5L,satl": "0 9 * * 5#L,sat#L",
+		"*/60 */60 */24 */31 */12 *": "0 0 0 1 1 *", "30/30 1-5/5 * * 1/7": "30 1 * * 1", "0 0 */31 * */7": "0 0 */31 * */7",
+	} {
+		must(t, db, `SELECT jetbox.every('a', $1, 'jobs.a', '1')`, typed)
+		const rowSQL = `SELECT xmin || ' ' || cron FROM jetbox.repeat`
+		row := ask[string](t, db, rowSQL)
+		if _, got, _ := strings.Cut(row, " "); got != want {
+			t.Errorf("%q is stored as %q, want %q", typed, got, want)
+		}
+		if must(t, db, `SELECT jetbox.every('a', $1, 'jobs.a', '1')`, typed); ask[string](t, db, rowSQL) != row {
+			t.Errorf("declaring %q again updates the schedule", typed)
+		}
+		if _, err := cron.Parse(typed, "UTC"); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+func TestEvery_SuggestsAnIntervalForAStepThatIsTooLarge(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	for expr, want := range map[string]string{
+		"*/61 * * * * *": "@every 61s", "*/120 * * * *": "@every 120m", "0 0/48 * * *": "@every 48h", "0 0 */45 * *": "@every 1080h",
+		"0 0 1 */24 *": "@every 17520h", "0 0 * * */14": "@every 336h",
+	} {
+		_, inSQL := db.Exec(t.Context(), `SELECT jetbox.every('a', $1, 'jobs.a', '1')`, expr)
+		_, inGo := cron.Parse(expr, "UTC")
+		if inGo == nil || inSQL == nil || !strings.HasSuffix(inGo.Error(), want) || !strings.Contains(inSQL.Error(), inGo.Error()) {
+			t.Errorf("%q: Go says %v and Postgres says %v, want both to suggest %s", expr, inGo, inSQL, want)
+		}
 	}
 }

@@ -9,8 +9,10 @@
 package cron
 
 import (
+	"errors"
 	"fmt"
 	"regexp"
+	"strconv"
 	"strings"
 	"time"
 
@@ -23,7 +25,7 @@ type Schedule struct {
 	zone  *time.Location // set where times are those of a clock that is never changed
 }
 
-// jetbox.check_cron has the same rules in SQL.
+// jetbox.plain_cron has the same rules in SQL.
 var (
 	short = regexp.MustCompile(`^@(yearly|annually|monthly|weekly|daily|midnight|hourly)$`)
 	every = regexp.MustCompile(`^@every ([0-9]{1,5}h)?([0-9]{1,5}m)?([0-9]{1,5}s)?$`)
@@ -33,20 +35,32 @@ var (
 	// special matches the entries that only one field accepts: the last day of the month, and a weekday such as the first Monday.
 	special = regexp.MustCompile(`^([Ll]|([0-7]|[A-Za-z]{3})#[1-5Ll])$`)
 
-	fields = []struct{ name, values string }{
-		{"second", "0 to 59"},
-		{"minute", "0 to 59"},
-		{"hour", "0 to 23"},
-		{"day of the month", "1 to 31 or L"},
-		{"month", "1 to 12 or jan to dec"},
-		{"day of the week", "0 to 7 or sun to sat, optionally followed by #1 to #5 or #L"},
+	// lastWeekday matches 5L, which other schedulers write for 5#L.
+	lastWeekday = regexp.MustCompile(`([0-7]|[A-Za-z]{3})[Ll](,|$)`)
+	step        = regexp.MustCompile(`/[0-9]{1,5}$`)
+
+	fields = []field{
+		{"second", "0 to 59", 60, 1, "s"},
+		{"minute", "0 to 59", 60, 1, "m"},
+		{"hour", "0 to 23", 24, 1, "h"},
+		{"day of the month", "1 to 31 or L", 31, 24, "h"},
+		{"month", "1 to 12 or jan to dec", 12, 730, "h"},
+		{"day of the week", "0 to 7 or sun to sat, optionally followed by #1 to #5 or #L", 7, 24, "h"},
 	}
 )
+
+type field struct {
+	name, values string
+	size         int    // the number of values, which is also the largest step
+	units        int    // the duration of one value
+	unit         string // the unit of that duration, as @every writes it
+}
 
 // parser reads days as cron does: if day of the month and day of the week are both given, either is enough. If one of
 // them begins with *, as */2 does, both must fit. A Sunday, 29 February, can be forty years away.
 var parser = cron.MustNewParser(cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor |
-	cron.DomL | cron.DowNth | cron.DowLast | cron.DowOrDom | cron.StepWildcard | cron.StrictDays | cron.AlignEvery | cron.DSTSkip).WithMaxSearchYears(50)
+	cron.DomL | cron.DowNth | cron.DowLast | cron.DowOrDom | cron.StepWildcard | cron.StrictDays | cron.AlignEvery | cron.DSTSkip |
+	cron.LenientSteps).WithMaxSearchYears(50)
 
 // Parse reads an expression of five fields (or six, with the seconds first), a word such as @daily, or @every 10s.
 // Fields may be aligned, as in a crontab.
@@ -55,10 +69,11 @@ func Parse(expr, zone string) (Schedule, error) {
 	if strings.HasPrefix(expr, "@") {
 		expr = strings.ToLower(expr)
 	}
-	if err := check(expr); err != nil {
-		return Schedule{}, err
+	plain, err := normalize(expr)
+	if err != nil {
+		return Schedule{}, fmt.Errorf("cron %q: %w", expr, err)
 	}
-	times, err := parser.Parse(expr)
+	times, err := parser.Parse(plain)
 	if err != nil {
 		return Schedule{}, fmt.Errorf("cron %q: %w", expr, err)
 	}
@@ -83,34 +98,53 @@ func Parse(expr, zone string) (Schedule, error) {
 
 const everyHour = 1<<24 - 1
 
-func check(expr string) error {
+// normalize checks expr, and returns it in the syntax of parser.
+func normalize(expr string) (string, error) {
 	if strings.HasPrefix(expr, "@") {
 		if short.MatchString(expr) || every.MatchString(expr) && strings.ContainsAny(expr, "123456789") {
-			return nil
+			return expr, nil
 		}
-		return fmt.Errorf("cron %q: expected @yearly, @monthly, @weekly, @daily, @hourly, or @every with a duration such as 10s or 1h30m", expr)
+		return "", errors.New("expected @yearly, @monthly, @weekly, @daily, @hourly, or @every with a duration such as 10s or 1h30m")
 	}
-	parts := strings.Split(expr, " ")
+	parts := strings.Split(strings.ReplaceAll(expr, "?", "*"), " ")
 	if len(parts) == len(fields)-1 {
 		parts = append([]string{"0"}, parts...)
 	}
 	if len(parts) != len(fields) {
-		return fmt.Errorf("cron %q: expected 5 fields: minute, hour, day of the month, month, day of the week; or 6 that begin with the second", expr)
+		return "", errors.New("expected 5 fields: minute, hour, day of the month, month, day of the week; or 6 that begin with the second")
 	}
+	parts[5] = lastWeekday.ReplaceAllString(parts[5], "${1}#L${2}")
 	for i, part := range parts {
-		alone := []string{"*", "*", "*", "*", "*", "*"}
-		alone[i] = part
-		_, err := parser.Parse(strings.Join(alone, " "))
-		for e := range strings.SplitSeq(part, ",") {
-			if err != nil || !entry.MatchString(e) && !special.MatchString(e) {
-				return fmt.Errorf("cron %q: the %s is %q: expected %s, such as *, 5, 1-5, */2 or 1,3", expr, fields[i].name, part, fields[i].values)
-			}
+		if err := checkField(i, part); err != nil {
+			return "", fmt.Errorf("the %s is %q: %w", fields[i].name, part, err)
 		}
 	}
 	if day := parts[3]; day != "*" && day[0] == '*' && strings.Contains(parts[5], "#") { // both would have to match, which may never happen
-		return fmt.Errorf("cron %q: the day of the month is %q: use * together with # in the day of the week", expr, day)
+		return "", fmt.Errorf("the day of the month is %q: use * together with # in the day of the week", day)
+	}
+	return strings.Join(parts, " "), nil
+}
+
+// checkField returns an error unless text is valid as the field with the index i.
+func checkField(i int, text string) error {
+	f, alone := fields[i], []string{"*", "*", "*", "*", "*", "*"}
+	if n := lastStep(text); n > f.size && n*f.units <= 99999 { // @every accepts five digits
+		return fmt.Errorf("a step cannot be larger than %d: for a fixed interval, use @every %d%s", f.size, n*f.units, f.unit)
+	}
+	alone[i] = text
+	_, err := parser.Parse(strings.Join(alone, " "))
+	for e := range strings.SplitSeq(text, ",") {
+		if err != nil || lastStep(e) > f.size || !entry.MatchString(e) && !special.MatchString(e) {
+			return fmt.Errorf("expected %s, such as *, 5, 1-5, */2 or 1,3", f.values)
+		}
 	}
 	return nil
+}
+
+// lastStep returns the step with which text ends, or zero if there is none.
+func lastStep(text string) int {
+	n, _ := strconv.Atoi(strings.TrimPrefix(step.FindString(text), "/")) // fails only if there is no step
+	return n
 }
 
 // Next is the first time after t.

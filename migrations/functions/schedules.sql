@@ -134,97 +134,10 @@ BEGIN
 	RETURN true;
 END $$;
 
--- cron_values returns the values that one field of an expression names. Package internal/cron
--- has the same rules in Go.
-CREATE OR REPLACE FUNCTION jetbox.cron_values(field text, lowest int, highest int, names text[]) RETURNS int[]
-LANGUAGE plpgsql IMMUTABLE AS $$
-DECLARE
-	entry text;
-	parts text[];
-	first int;
-	last int;
-	step int;
-	found int[] := '{}';
-BEGIN
-	FOREACH entry IN ARRAY string_to_array(field, ',') LOOP
-		IF highest = 31 AND entry IN ('L', 'l') THEN
-			entry := '28'; -- a day that every month has
-		ELSIF highest = 7 THEN
-			entry := regexp_replace(entry, '^([0-7]|[A-Za-z]{3})#[1-5Ll]$', chr(92) || '1');
-		END IF;
-		parts := regexp_match(entry, '^([*]|[0-9]{1,2}|[A-Za-z]{3})(-([0-9]{1,2}|[A-Za-z]{3}))?(/([0-9]{1,2}))?$');
-		IF parts IS NULL OR parts[1] = '*' AND parts[2] IS NOT NULL THEN
-			RETURN NULL;
-		END IF;
-		FOR i IN 1..3 BY 2 LOOP
-			IF parts[i] ~ '[A-Za-z]' THEN
-				parts[i] := array_position(names, lower(parts[i] COLLATE "C")) + lowest - 1;
-				IF parts[i] IS NULL THEN
-					RETURN NULL;
-				END IF;
-			END IF;
-		END LOOP;
-		step := coalesce(parts[5]::int, 1);
-		first := CASE parts[1] WHEN '*' THEN lowest ELSE parts[1]::int END;
-		last := CASE WHEN parts[3] IS NOT NULL THEN parts[3]::int WHEN parts[1] = '*' OR parts[4] IS NOT NULL THEN highest ELSE first END;
-		IF least(first, last) < lowest OR greatest(first, last) > highest THEN
-			RETURN NULL;
-		END IF;
-		IF first > last THEN -- as from 22 to 2
-			last := last + highest - lowest + 1;
-		END IF;
-		IF step = 0 OR step > 1 AND step > last - first THEN
-			RETURN NULL;
-		END IF;
-		found := found || ARRAY (SELECT lowest + (v - lowest) % (highest - lowest + 1) FROM generate_series(first, last, step) v);
-	END LOOP;
-	RETURN nullif(found, '{}');
-END $$;
-
--- check_cron refuses an expression or a time zone that is wrong, and says what is. It keeps an expression with one space between its fields,
--- which a crontab may align.
+-- check_cron refuses an expression or a time zone that is invalid, and normalizes both.
 CREATE OR REPLACE FUNCTION jetbox.check_cron() RETURNS trigger LANGUAGE plpgsql AS $$
-DECLARE
-	fields text[];
-	second text := '0';
-	months CONSTANT text[] := '{jan,feb,mar,apr,may,jun,jul,aug,sep,oct,nov,dec}';
-	days CONSTANT text[] := '{sun,mon,tue,wed,thu,fri,sat}';
-	wrong text;
 BEGIN
-	NEW.cron := btrim(regexp_replace(translate(NEW.cron, chr(160), ' '), '[[:space:]]+', ' ', 'g')); -- chr(160) is a no-break space
-	fields := string_to_array(NEW.cron, ' ');
-	IF NEW.cron LIKE '@%' THEN
-		NEW.cron := lower(NEW.cron COLLATE "C");
-		IF NEW.cron !~ '^@(yearly|annually|monthly|weekly|daily|midnight|hourly)$'
-			AND (NEW.cron !~ '^@every ([0-9]{1,5}h)?([0-9]{1,5}m)?([0-9]{1,5}s)?$' OR NEW.cron !~ '[1-9]') THEN
-			wrong := 'expected @yearly, @monthly, @weekly, @daily, @hourly, or @every with a duration such as 10s or 1h30m';
-		END IF;
-	ELSIF coalesce(cardinality(fields), 0) NOT IN (5, 6) THEN
-		wrong := 'expected 5 fields: minute, hour, day of the month, month, day of the week; or 6 that begin with the second';
-	ELSE
-		IF cardinality(fields) = 6 THEN
-			second := fields[1];
-			fields := fields[2:];
-		END IF;
-		wrong := CASE
-			WHEN jetbox.cron_values(second, 0, 59, '{}') IS NULL THEN format('the second is "%s": expected 0 to 59', second)
-			WHEN jetbox.cron_values(fields[1], 0, 59, '{}') IS NULL THEN format('the minute is "%s": expected 0 to 59', fields[1])
-			WHEN jetbox.cron_values(fields[2], 0, 23, '{}') IS NULL THEN format('the hour is "%s": expected 0 to 23', fields[2])
-			WHEN jetbox.cron_values(fields[3], 1, 31, '{}') IS NULL THEN format('the day of the month is "%s": expected 1 to 31 or L', fields[3])
-			WHEN jetbox.cron_values(fields[4], 1, 12, months) IS NULL THEN format('the month is "%s": expected 1 to 12 or jan to dec', fields[4])
-			WHEN jetbox.cron_values(fields[5], 0, 7, days) IS NULL THEN format('the day of the week is "%s": expected 0 to 7 or sun to sat, optionally followed by #1 to #5 or #L', fields[5])
-		END || ', such as *, 5, 1-5, */2 or 1,3';
-		IF wrong IS NULL AND (fields[3] LIKE '*%' OR fields[5] LIKE '*%') AND NOT EXISTS (
-			SELECT FROM unnest(jetbox.cron_values(fields[3], 1, 31, '{}')) day, unnest(jetbox.cron_values(fields[4], 1, 12, months)) month
-			WHERE day <= ('{31,29,31,30,31,30,31,31,30,31,30,31}'::int[])[month]) THEN
-			wrong := format('day %s does not occur in month %s', fields[3], fields[4]);
-		ELSIF wrong IS NULL AND fields[3] LIKE '*_%' AND fields[5] LIKE '%#%' THEN -- both would have to match, which may never happen
-			wrong := format('the day of the month is "%s": use * together with # in the day of the week', fields[3]);
-		END IF;
-	END IF;
-	IF wrong IS NOT NULL THEN
-		RAISE EXCEPTION 'cron "%": %', NEW.cron, wrong USING ERRCODE = 'invalid_parameter_value';
-	END IF;
+	NEW.cron := jetbox.plain_cron(NEW.cron);
 	IF NEW.time_zone !~ '^(UTC|[A-Z][A-Za-z_]+(/[A-Z][A-Za-z_-]+)+)$' THEN
 		RAISE EXCEPTION 'time zone "%": expected UTC or a name such as Europe/Berlin', NEW.time_zone USING ERRCODE = 'invalid_parameter_value';
 	END IF;
@@ -246,6 +159,7 @@ DECLARE
 	former record;
 	replaced text;
 BEGIN
+	cron := jetbox.plain_cron(cron); -- so that it can be compared with the stored expressions
 	-- Skip the update if nothing has changed. The relay updates the row for every run, so a needless update would delay a run, and could
 	-- cause a serialization failure under REPEATABLE READ.
 	IF EXISTS (SELECT FROM jetbox.repeat r WHERE r.name = $1 AND num_nonnulls(r.error, r.payload_bytes, r.content_type) = 0
