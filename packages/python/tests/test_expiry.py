@@ -47,6 +47,25 @@ class ExpiryTests(DatabaseTest):
         self.assertEqual([self.jobs.status(self.tx, job_id).state for job_id in ids], ["expired", "done", "expired"])
         self.assertCountEqual(seen, [{}, (1, 2)])
 
+    def test_a_forwarded_expiry_time_keeps_its_effect_and_causes_one_warning(self) -> None:
+        time, seen = in_hours(1), []
+
+        @self.jobs.job("expiry.invoice")
+        def invoice(job: Job) -> None:
+            seen.append(job.expires_at)
+
+        @self.jobs.job("expiry.remind")
+        def remind(job: Job) -> None:
+            for headers in (job.headers, job.headers, {}):
+                invoice.using(headers=headers).enqueue(self.tx)
+
+        with self.assertLogs("jetbox", "WARNING") as logs:
+            remind.using(expires_at=time).enqueue(self.tx)
+            self.jobs.run_enqueued(self.tx)
+        [warning] = logs.output
+        self.assertRegex(warning, "expiry.invoice .*Job-Expires-At.* option expires_at")
+        self.assertCountEqual(seen, [time, time, None])
+
     def test_an_expiry_time_must_be_a_datetime(self) -> None:
         @self.jobs.job("expiry.typed")
         def typed(job: Job) -> None:

@@ -16,7 +16,7 @@ from ._coroutines import Scope, enter
 from ._daemon import logger
 from ._database import ABORTED, SQL, TAKEN_OVER, adapter, sqlstate, transaction
 from ._definition import Definition
-from ._job import Job, parse_time
+from ._job import Job, expiry_of, parse_time
 from ._monitor import Monitor
 from ._outcomes import AlreadyEnded, Declined, Deferred, JetboxError, Permanent, Snooze
 
@@ -79,6 +79,7 @@ class Attempt:
             idempotency_key=line["idempotency_key"],
             cursor=line.get("cursor"),
             enqueued_at=parse_time(line.get("enqueued_at")),
+            expires_at=expiry_of(headers),
             batch=self._payload.get("batch") if is_final and isinstance(self._payload, dict) else None,
             _send=lambda report: send(json.dumps(report | {"call": line["call"]}, allow_nan=False)),
         )

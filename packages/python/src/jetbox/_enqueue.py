@@ -9,8 +9,9 @@ from typing import Any, Literal, NoReturn, TypedDict
 from uuid import UUID
 
 from ._arguments import FORM_HEADER, Form
-from ._daemon import logger
+from ._daemon import logger, warn_once
 from ._database import SQL, sqlstate
+from ._job import EXPIRY_HEADER
 from ._outcomes import JetboxError
 from ._types import INSTALL
 
@@ -21,7 +22,6 @@ _JOB = "%s::text, %s::text::json, key => %s::text, headers => %s::text::json"
 # The subquery sees the schedule as it was before the statement.
 _EVERY = f"""SELECT (SELECT r.subject FROM jetbox.repeat r WHERE r.name = n.name) FROM (SELECT %s::text AS name) n,
 jetbox.every(n.name, %s::text, {_JOB}, time_zone => %s::text, overlap => %s::text)"""
-EXPIRY_HEADER = "Job-Expires-At"
 _TRACE_HEADERS = ("traceparent", "tracestate", "sentry-trace")
 
 
@@ -61,6 +61,7 @@ class NewJob:
     wait: timedelta | str | None = None
     longest_wait: timedelta | str | None = None
     _form: Form | None = field(default=None, repr=False)
+    _expiry: str | None = field(default=None, repr=False)  # the header that the option expires_at has set
 
 
 EnqueueMiddleware = Callable[[Sequence[NewJob]], AbstractContextManager[object]]
@@ -71,8 +72,17 @@ def new_job(name: str, payload: Any, form: Form, options: Mapping[str, Any]) -> 
     if (expires_at := settings.pop("expires_at", None)) is not None:
         if not isinstance(expires_at, datetime):
             raise TypeError(f"expires_at of the job {name} is a {type(expires_at).__name__}: pass a datetime")
-        settings["headers"][EXPIRY_HEADER] = expires_at.astimezone(UTC).isoformat()
+        settings["headers"][EXPIRY_HEADER] = settings["_expiry"] = expires_at.astimezone(UTC).isoformat()
     return NewJob(name=name, payload=payload, _form=form, **settings)
+
+
+def _check_headers(job: NewJob) -> None:
+    if job.headers.get(EXPIRY_HEADER, job._expiry) != job._expiry:
+        warn_once(
+            "the job %s was enqueued with Job-Expires-At in its headers, so it expires at that time: "
+            "pass on only the headers that you name, and use the option expires_at if the job should expire",
+            job.name,
+        )
 
 
 def timestamp(time: datetime) -> str:
@@ -136,6 +146,8 @@ class Producer:
             for middleware in self.middleware:
                 stack.enter_context(middleware(tuple(copies)))
             try:
+                for job in copies:
+                    _check_headers(job)
                 yield copies
                 return
             except BaseException as error:

@@ -9,6 +9,8 @@ from typing import Any, TypedDict
 
 from ._outcomes import Cancelled
 
+EXPIRY_HEADER = "Job-Expires-At"
+
 
 @dataclass(frozen=True, kw_only=True)
 class Job:
@@ -26,6 +28,8 @@ class Job:
     """The value that an earlier attempt passed to save_cursor."""
     enqueued_at: datetime | None = None
     """When the job was enqueued, or when it was due if it was scheduled. None if that is unknown."""
+    expires_at: datetime | None = None
+    """The time after which no attempt starts, or None if the job does not expire."""
     batch: Mapping[str, Any] | None = None
     """For a job that was enqueued with after: the counts total, done, dead, cancelled and expired."""
     cancelled: threading.Event = field(default_factory=threading.Event)
@@ -77,6 +81,15 @@ class Options(Rule, total=False):
     retry_delay: str
     """The delay before the first retry, which doubles with each further retry. The default is one second."""
     max_retry_delay: str
+
+
+def expiry_of(headers: Mapping[str, str]) -> datetime | None:
+    """Return a job's expiry time. Like the daemon, this ignores an invalid header, which another publisher may send."""
+    try:
+        time = parse_time(headers.get(EXPIRY_HEADER))
+    except ValueError:
+        return None
+    return time if time and time.tzinfo else None
 
 
 def parse_time(text: str | None) -> datetime | None:

@@ -14,8 +14,8 @@ from ._arguments import split_headers
 from ._attempt import Attempt, Handlers
 from ._coroutines import complete, off_loop
 from ._database import SQL, Adapter, adapter
-from ._enqueue import EXPIRY_HEADER, NewJob, Producer
-from ._job import parse_time
+from ._enqueue import NewJob, Producer
+from ._job import expiry_of, parse_time
 from ._outcomes import Declined, JetboxError
 from ._status import TEST_OUTCOME
 
@@ -48,7 +48,7 @@ def _job(row: Mapping[str, Any]) -> EnqueuedJob:
 
 def _is_late(job: EnqueuedJob) -> bool:
     """Report whether the job's expiry time has passed by the time the job is due."""
-    now, expires_at = datetime.now(UTC), parse_time(job.headers.get(EXPIRY_HEADER))
+    now, expires_at = datetime.now(UTC), expiry_of(job.headers)
     return expires_at is not None and expires_at <= max(now, job.run_at or now)
 
 
