@@ -67,6 +67,9 @@ func (s *settings) workerBeats(db *pgx.ConnConfig, worker *inbox.Worker) (beats 
 				InHand: int(telemetry.Sum(s.metrics, "inbox_in_flight_messages", prometheus.Labels{"consumer": consumer})),
 			}
 		})
+		if i == 0 {
+			beat.Declared = daemon.NewDeclared(s.relay)
+		}
 		beats = append(beats, beat)
 	}
 	return beats

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -32,6 +33,8 @@ type Heartbeat struct {
 	Trouble func() error // returns the error that blocks the daemon; may be nil, and must do no I/O
 	Logger  *slog.Logger
 
+	Declared *Declared // the process's rules and schedules; may be nil
+
 	conn *pgx.Conn // belongs to one call of Run
 }
 
@@ -45,6 +48,9 @@ type Details struct {
 	Connections int `json:"connections,omitempty"`
 	// AsLeader is how many more connections a relay opens while it is the leader.
 	AsLeader int `json:"leader_connections,omitempty"`
+
+	// NotStored lists the rules and schedules that the process declares and Postgres lacks, such as "rule jobs.order".
+	NotStored []string `json:"not_stored,omitempty"`
 
 	// The remaining fields are set only by workers.
 	Stream   string         `json:"stream,omitempty"`
@@ -77,7 +83,7 @@ func (h Heartbeat) Run(ctx context.Context) error {
 	for alive := true; alive; {
 		limited, cancel := context.WithTimeout(pool.Background(ctx), beatEvery)
 		details := h.Details()
-		details.Trouble = h.trouble()
+		details.Trouble, details.NotStored = h.trouble(), h.notStored(limited, true)
 		connected, err := h.exec(limited, beatSQL, h.Name, h.Kind, h.Host, h.Version, details)
 		written = written || connected
 		cancel()
@@ -86,7 +92,9 @@ func (h Heartbeat) Run(ctx context.Context) error {
 			continue
 		}
 		for next := time.Now().Add(beatEvery); alive && time.Now().Before(next) && h.trouble() == ""; {
-			alive = wait.Sleep(ctx, checkEvery)
+			if alive = wait.Sleep(ctx, checkEvery); alive && !slices.Equal(h.notStored(ctx, false), details.NotStored) {
+				break
+			}
 		}
 	}
 	failed, isFailure := errors.AsType[failure](context.Cause(ctx))
@@ -115,26 +123,51 @@ func (h Heartbeat) trouble() string {
 	return ""
 }
 
-// exec runs sql, and reconnects if necessary. connected reports whether sql may have reached the server.
+// notStored returns the declarations that Postgres has lacked for too long. Unless "always" is true, it queries Postgres only if
+// the result may change soon. If the query fails, it returns the previous result.
+func (h *Heartbeat) notStored(ctx context.Context, always bool) []string {
+	d := h.Declared
+	if d == nil || len(d.definitions) == 0 {
+		return nil
+	}
+	if always || d.isWaiting() {
+		ctx, cancel := context.WithTimeout(pool.Background(ctx), checkEvery)
+		defer cancel()
+		_, _ = h.use(ctx, "checking the rules and schedules", func(db database.DB) error { return d.check(ctx, db, h.Logger) }) // use logs the error
+	}
+	return d.overdue
+}
+
+// exec runs sql. connected reports whether sql may have reached the server.
 func (h *Heartbeat) exec(ctx context.Context, sql string, args ...any) (connected bool, err error) {
+	return h.use(ctx, "writing the heartbeat", func(db database.DB) error {
+		if h.Pool != nil {
+			return database.ExecTx(ctx, db, "write the heartbeat", sql, args...)
+		}
+		_, err := db.Exec(ctx, sql, args...)
+		return err
+	})
+}
+
+// use calls do with the pool or the connection, and reconnects if necessary. connected reports whether do was called.
+func (h *Heartbeat) use(ctx context.Context, step string, do func(database.DB) error) (connected bool, err error) {
 	defer func() {
 		if err != nil {
-			h.Logger.LogAttrs(ctx, slog.LevelDebug, "writing the heartbeat failed", slog.Any("error", err))
+			h.Logger.LogAttrs(ctx, slog.LevelDebug, step+" failed", slog.Any("error", err))
 		}
 	}()
 	if h.Pool != nil {
-		return true, database.ExecTx(ctx, h.Pool, "write the heartbeat", sql, args...)
+		return true, do(h.Pool)
 	}
 	if connected = h.conn != nil; connected {
-		if _, err = h.conn.Exec(ctx, sql, args...); !h.conn.IsClosed() {
+		if err = do(h.conn); !h.conn.IsClosed() {
 			return true, err
 		}
 	}
 	if h.conn, err = database.Open(ctx, h.DB); err != nil {
 		return connected, err
 	}
-	_, err = h.conn.Exec(ctx, sql, args...)
-	return true, err
+	return true, do(h.conn)
 }
 
 // Alive is a daemon's row in jetbox.daemon.
