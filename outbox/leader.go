@@ -45,6 +45,7 @@ type leader struct {
 	owner      *ownership.Owner
 	giver      *turns.Giver
 	upkeep     *upkeep
+	scheduler  *scheduler
 	paused     bool   // which the log has said
 	sharedWith string // the last leader for which writeAsStandby has finished
 	tried      bool   // the streams have the settings that are declared
@@ -211,12 +212,14 @@ func (l *leader) assemble(ctx context.Context) error {
 	}
 	l.streams = declared.New(l.cfg.Streams)
 	l.owner = &ownership.Owner{NC: l.nc, JS: l.js, Streams: l.streams, OwnBroker: l.cfg.OwnBroker, Log: l.cfg.Logger, Busy: l.health.fail}
-	conns := turns.Connections{Shared: conn, InUse: semaphore.NewWeighted(1), Open: func(ctx context.Context) (*pgx.Conn, error) {
-		return l.connect(ctx, "turns", postgres.ReaderSettings)
-	}}
-	l.giver = &turns.Giver{Connections: conns, JS: l.js, Streams: l.streams, Standby: l.cfg.PublishAfterStandby, Waiting: l.waiting, Log: l.cfg.Logger, Rules: &l.lease.Rules}
+	inUse := semaphore.NewWeighted(1)
+	borrower := func(role string, params map[string]string) postgres.Borrower {
+		open := func(ctx context.Context) (*pgx.Conn, error) { return l.connect(ctx, role, params) }
+		return postgres.Borrower{Shared: conn, InUse: inUse, Open: open, Log: l.cfg.Logger}
+	}
+	l.giver = &turns.Giver{Conns: borrower("turns", postgres.ReaderSettings), JS: l.js, Streams: l.streams, Standby: l.cfg.PublishAfterStandby, Waiting: l.waiting, Log: l.cfg.Logger, Rules: &l.lease.Rules}
 	l.upkeep = &upkeep{
-		conn: conn, inUse: conns.InUse, js: l.js, cfg: l.cfg, m: l.m, streams: l.streams, owner: l.owner,
+		conn: conn, inUse: inUse, js: l.js, cfg: l.cfg, m: l.m, streams: l.streams, owner: l.owner,
 		settings: &settings{program: l.program, leader: l.cfg.Owner, conn: conn, log: l.cfg.Logger},
 		losses:   repair.Losses{JS: l.js, OwnBroker: l.cfg.OwnBroker, Log: l.cfg.Logger, Metrics: l.m},
 		comparison: &repair.Comparison{
@@ -226,6 +229,7 @@ func (l *leader) assemble(ctx context.Context) error {
 		keeper: partitions.NewKeeper(conn, l.cfg.Retention, l.cfg.Logger),
 		atRest: l.atRest, rules: l.lease.Rules.Load, uncovered: l.uncovered, waiting: l.waiting,
 	}
+	l.scheduler = &scheduler{conns: borrower("schedules", nil), upkeep: l.upkeep, waiting: l.waiting, log: l.cfg.Logger}
 	return nil
 }
 
@@ -289,7 +293,13 @@ func (l *leader) Run(ctx context.Context) error {
 	g.Go(func() error { return natsconn.Watch(beating, l.nc) })
 	g.Go(func() error { return wait.Silence(beating, "Postgres", l.lease.Ping) })
 	g.Go(func() error { return l.bell.Run(reading) })
-	g.Go(func() error { return l.upkeep.Run(reading, due) })
+	g.Go(func() error {
+		if err := l.upkeep.exclusively(reading, func() error { return l.upkeep.settings.writeSchedules(reading) }); err != nil {
+			return wait.UnlessDone(reading, err)
+		}
+		g.Go(func() error { return l.scheduler.Run(reading, due) })
+		return l.upkeep.Run(reading)
+	})
 	g.Go(func() error { return l.giver.Run(reading) })
 	for _, s := range l.cfg.Subscriptions {
 		g.Go(func() error {
@@ -324,7 +334,7 @@ func (l *leader) beat(ctx context.Context, due chan<- struct{}, pause func()) er
 	for wait.Sleep(ctx, l.beatEvery()) {
 		var rest time.Duration
 		if l.atRest() {
-			if time.Now().Before(next) {
+			if time.Now().Before(next) && l.lease.Rests() { // otherwise Wake has begun an ordinary term, which would expire
 				continue
 			}
 			rest = l.cfg.FallbackPoll + l.cfg.Lease
@@ -347,7 +357,8 @@ func (l *leader) beat(ctx context.Context, due chan<- struct{}, pause func()) er
 	return nil
 }
 
-// atRest waits until the upkeep has looked twice whether what was published last is still there.
+// atRest reports whether the relay has published nothing for so long that the upkeep has checked twice for lost messages.
 func (l *leader) atRest() bool {
-	return l.bell.Idle(2*lookEvery+time.Second) && !declared.AnyBehind(l.streams)
+	const quiet = 2*lookEvery + time.Second
+	return l.bell.Idle(quiet) && !declared.AnyBehind(l.streams) && !declared.AnyRefilled(l.streams, quiet)
 }

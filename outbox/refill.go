@@ -39,6 +39,7 @@ func (p *pipeline) nextPublished(ctx context.Context, in <-chan *records.Batch) 
 // refill publishes and records jobs from the reserve.
 func (p *pipeline) refill(ctx context.Context, b *records.Batch) error {
 	b.After = p.position
+	p.stream.Refilled.Store(new(time.Now()))
 	if b.Unchecked {
 		if err := repair.LeaveOutUnneeded(ctx, p.ledger.Conn, b); err != nil {
 			return err

@@ -3,7 +3,6 @@ package outbox
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -20,14 +19,13 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/ownership"
 	"github.com/jetboxhq/jetbox/outbox/internal/partitions"
 	"github.com/jetboxhq/jetbox/outbox/internal/repair"
-	"github.com/jetboxhq/jetbox/outbox/internal/schedules"
 	"github.com/jetboxhq/jetbox/outbox/internal/turns"
 )
 
 // upkeep runs the leader's periodic maintenance tasks, one at a time.
 type upkeep struct {
 	conn       *pgx.Conn
-	inUse      *semaphore.Weighted // guards conn, which the Giver borrows
+	inUse      *semaphore.Weighted // guards conn, which the Giver and the scheduler borrow
 	js         jetstream.JetStream
 	cfg        RelayConfig
 	m          *metrics.Relay
@@ -70,18 +68,8 @@ func (u *upkeep) duties() []*duty {
 	}
 }
 
-// Run does one duty after another until ctx is done. A signal due says that it is time for a message.
-func (u *upkeep) Run(ctx context.Context, due <-chan struct{}) error {
-	if err := u.exclusively(ctx, func() error { return u.settings.writeSchedules(ctx) }); err != nil {
-		return wait.UnlessDone(ctx, err)
-	}
-	whenDue := []*duty{
-		{name: "remove the schedules of stopped processes", do: u.settings.dropObsoleteSchedules}, // their handlers may be gone
-		{name: "enqueue scheduled jobs", do: u.enqueueDue},
-		{name: "check batches", do: u.countBatches},
-		{name: "expire overdue answers", do: u.exec(endWaitsSQL)},
-		{name: "release waiting jobs", do: u.giveTurns},
-	}
+// Run does one duty after another until ctx is done.
+func (u *upkeep) Run(ctx context.Context) error {
 	whenUncovered := []*duty{{name: "extend the outbox's index", do: u.cover}}
 	whenUntidy := []*duty{{name: "clean up the outbox", do: u.tidy}}
 	u.untidy = make(chan struct{}, 1)
@@ -92,8 +80,6 @@ func (u *upkeep) Run(ctx context.Context, due <-chan struct{}) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-due:
-			todo = whenDue
 		case <-u.uncovered:
 			todo = whenUncovered
 		case <-u.untidy:
@@ -141,10 +127,6 @@ func (u *upkeep) exec(sql string) func(context.Context) error {
 
 func (u *upkeep) dropStandbyRules(ctx context.Context) error {
 	return u.settings.dropStandbyRules(ctx, *u.rules())
-}
-
-func (u *upkeep) enqueueDue(ctx context.Context) error {
-	return schedules.EnqueueDue(ctx, u.conn, u.cfg.Logger)
 }
 
 func (u *upkeep) cover(ctx context.Context) error {
@@ -256,24 +238,3 @@ const keepInboxSQL = `SELECT jetbox.keep_inbox(), jetbox.forget_paces(), jetbox.
 
 // sweepPayloadsSQL removes the large payloads of messages that finished without being processed by a worker.
 const sweepPayloadsSQL = `SELECT jetbox.sweep_payloads()`
-
-const countBatchesSQL = `SELECT jetbox.count_batches()`
-
-// countBatches looks how far batches are, and enqueues the last message of those that have ended.
-func (u *upkeep) countBatches(ctx context.Context) error {
-	for more, rounds := true, 0; more && rounds < 20; rounds++ { // the lease's next beat goes on
-		if err := u.conn.QueryRow(ctx, countBatchesSQL).Scan(&more); err != nil {
-			return fmt.Errorf("check batches: %w", err)
-		}
-	}
-	return nil
-}
-
-// giveTurns wakes the part of the relay that gives turns: it is time for a message that has waited in Postgres.
-func (u *upkeep) giveTurns(context.Context) error {
-	wait.Signal(u.waiting)
-	return nil
-}
-
-// endWaitsSQL retries the messages that timed out waiting for an external answer. giveTurns must run after it.
-const endWaitsSQL = `SELECT jetbox.end_waits()`

@@ -40,7 +40,7 @@ type Budget struct {
 // RelayBudget returns the budget of a process that runs only a relay.
 func RelayBudget(cfg outbox.RelayConfig) Budget {
 	// A standby needs its lease and its heartbeat. Each stream needs two connections, and a third while its jobs are republished.
-	b := Budget{Standby: 2, Leader: 3 + 3*max(len(cfg.Streams), 1) + len(cfg.Subscriptions)}
+	b := Budget{Standby: 2, Leader: 4 + 3*max(len(cfg.Streams), 1) + len(cfg.Subscriptions)}
 	if cfg.OwnBroker {
 		b.Standby++ // for following the leader's NATS server
 	}

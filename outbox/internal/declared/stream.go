@@ -18,18 +18,19 @@ import (
 // goroutines read it.
 type Stream struct {
 	Config     jetstream.StreamConfig
-	Takes      string                  // the regular expression for the stream's subjects, as in jetbox.relay_stream
-	Generation atomic.Int64            // the generation of the stream's ledger position; negative before the first pipeline starts
-	Incomplete atomic.Bool             // other streams may still hold messages of this stream's subjects
-	Behind     atomic.Bool             // the outbox may have unpublished messages for this stream
-	Full       atomic.Bool             // the stream has reached a size limit since it was last caught up
-	Unread     atomic.Bool             // the stream has subscribers, but no consumer in this database
-	Readers    atomic.Value            // a string that describes the stream's consumers when ownership.NoteEvents last recorded them
-	Progress   Progress                // how far the stream's messages have been read
-	Backlog    atomic.Pointer[string]  // during a backlog, the snapshot up to which messages with a turn have been published
-	Turned     chan []records.Row      // messages that have their turn and skip ahead of the backlog
-	Refusal    atomic.Pointer[Refusal] // set while messages with a turn are waiting for the stream to accept their subject
-	Sent       atomic.Pointer[Sent]    // how far messages have been published, which may be further than the ledger says
+	Takes      string                    // the regular expression for the stream's subjects, as in jetbox.relay_stream
+	Generation atomic.Int64              // the generation of the stream's ledger position; negative before the first pipeline starts
+	Incomplete atomic.Bool               // other streams may still hold messages of this stream's subjects
+	Behind     atomic.Bool               // the outbox may have unpublished messages for this stream
+	Full       atomic.Bool               // the stream has reached a size limit since it was last caught up
+	Unread     atomic.Bool               // the stream has subscribers, but no consumer in this database
+	Readers    atomic.Value              // a string that describes the stream's consumers when ownership.NoteEvents last recorded them
+	Progress   Progress                  // how far the stream's messages have been read
+	Backlog    atomic.Pointer[string]    // during a backlog, the snapshot up to which messages with a turn have been published
+	Turned     chan []records.Row        // messages that have their turn and skip ahead of the backlog
+	Refusal    atomic.Pointer[Refusal]   // set while messages with a turn are waiting for the stream to accept their subject
+	Sent       atomic.Pointer[Sent]      // how far messages have been published, which may be further than the ledger says
+	Refilled   atomic.Pointer[time.Time] // when jobs from the reserve were last published, or nil
 
 	stop atomic.Pointer[context.CancelCauseFunc] // cancels the running pipeline, if any
 }
@@ -89,6 +90,14 @@ func (s *Stream) Interrupt(err error) {
 	if stop := s.stop.Load(); err != nil && stop != nil {
 		(*stop)(err)
 	}
+}
+
+// AnyRefilled reports whether some stream has received jobs from the reserve within the given time.
+func AnyRefilled(list []*Stream, within time.Duration) bool {
+	return slices.ContainsFunc(list, func(s *Stream) bool {
+		at := s.Refilled.Load()
+		return at != nil && time.Since(*at) < within
+	})
 }
 
 // AnyBehind reports whether some stream may have messages pending.

@@ -213,6 +213,13 @@ func (l *Lease) Renew(ctx context.Context, rest time.Duration) (due time.Duratio
 	return due, paused, nil
 }
 
+// Rests reports whether the last renewal reserved the lease for an idle relay.
+func (l *Lease) Rests() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.rests
+}
+
 // Ping checks that Postgres answers while the relay is idle. At other times the renewals do that.
 func (l *Lease) Ping(ctx context.Context) error {
 	l.mu.Lock()

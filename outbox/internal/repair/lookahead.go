@@ -32,7 +32,7 @@ func (c *Comparison) lookAhead(ctx context.Context, of confirmed, s settled) err
 	}
 	after := *of.UpTo
 	for range maxRounds {
-		entries, err := database.Collect[entry](ctx, c.Conn, "read the ledger", entriesSQL, of.Stream, after, c.Grace, c.Moves, of.Filters)
+		entries, err := database.Collect[entry](ctx, c.Conn, "read the ledger", entriesSQL, of.Stream, after, c.Grace, c.Moves, patternOf(of.Filters))
 		if err != nil || len(entries) == 0 || slices.ContainsFunc(entries, func(e entry) bool { return e.Moved }) {
 			return err
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
+	"github.com/jetboxhq/jetbox/outbox/internal/postgres"
 	"github.com/jetboxhq/jetbox/outbox/internal/read"
 )
 
@@ -32,7 +33,7 @@ const (
 
 // Giver gives messages their turn.
 type Giver struct {
-	Connections
+	Conns   postgres.Borrower // the Giver has a dedicated connection while messages hold turns
 	JS      jetstream.JetStream
 	Streams []*declared.Stream
 	Standby string          // the standby that must have flushed a row before it is published; empty means none
@@ -42,7 +43,7 @@ type Giver struct {
 	// rule that it was given under.
 	Rules *atomic.Pointer[[]string]
 
-	conn       *pgx.Conn       // set by connect
+	conn       *pgx.Conn       // set by Run for each pass
 	subscribed map[string]bool // the subject patterns of the streams that have subscribers; see findSubscribed
 }
 
@@ -57,12 +58,13 @@ func (g *Giver) Run(ctx context.Context) error {
 	g.subscribed = map[string]bool{}
 	var mended time.Time
 	var position repairPosition
-	defer g.closeOwn(ctx)
+	defer g.Conns.Close(ctx)
 	for busy := false; ; {
-		release, err := g.connect(ctx, busy)
+		conn, release, err := g.Conns.Acquire(ctx, busy)
 		if err != nil {
 			return wait.UnlessDone(ctx, err)
 		}
+		g.conn = conn
 		more, atWork, waiting, err := g.give(ctx)
 		if err == nil && atWork {
 			err = g.pass(ctx)
@@ -93,7 +95,7 @@ func (g *Giver) Run(ctx context.Context) error {
 			pause = seldom
 		case more:
 			pause = soon
-		case !waiting && g.own != nil:
+		case !waiting && g.Conns.IsOpen():
 			pause = atRest // to close the connection in time
 		case !waiting:
 			pause = time.Hour
