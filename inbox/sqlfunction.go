@@ -90,7 +90,7 @@ func newSQLCall(ctx context.Context, db database.DB, role, function string) (c s
 var (
 	readsPayload  = regexp.MustCompile(`(?i)\bpayload\b`)
 	answersToNULL = regexp.MustCompile(`(?i)\bpayload_bytes\b|\bpayload\s+IS\b|\bcoalesce\b`)
-	enqueues      = regexp.MustCompile(`(?i)\boutbox|\benqueue\b|\bjetbox\.after\b`)
+	enqueues      = regexp.MustCompile(`(?i)\boutbox|\benqueue\b|\bjetbox\.(after|cancel)\b`)
 )
 
 func (c *sqlCall) find(ctx context.Context, tx pgx.Tx, function string) error {
@@ -142,8 +142,8 @@ FROM (
 	ORDER BY n OFFSET 0
 ) m WHERE n = 1 OR pg_catalog.clock_timestamp() < (SELECT pg_catalog.statement_timestamp() + interval '500 ms')`
 
-// enterSQL and leaveSQL are for a function that enqueues: what it enqueues names its message, and what others enqueue
-// after it does not. To set that for each message would take a tenth of the time of a quick function.
+// enterSQL and leaveSQL are for a function that enqueues or cancels jobs. They tell Postgres which message is running during the call,
+// and only then. To set that for each message would take a tenth of the time of a quick function.
 const (
 	enterSQL = `, set_config('jetbox.message', id::text, true)`
 	leaveSQL = ` UNION ALL SELECT NULL, NULL WHERE set_config('jetbox.message', '', true) IS NULL`

@@ -130,7 +130,7 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS
 $$;
 
 -- first_open_answer uses binary search to find a message among ids that an open transaction has answered. It returns an array
--- with that ID, or an empty array.
+-- with that ID, or an empty array. It remains only for calls of answered that began under schema 250.
 CREATE OR REPLACE FUNCTION jetbox.first_open_answer(ids uuid[]) RETURNS uuid[] LANGUAGE plpgsql AS $$
 DECLARE
 	half int;
@@ -142,7 +142,7 @@ BEGIN
 	RETURN ARRAY (SELECT id FROM unnest(ids) AS id WHERE jetbox.is_being_answered(id));
 END $$;
 
--- answered locks the answers of ids for a cancellation, and returns the messages that have been answered with a result. If
+-- answered locks the answers of ids for a bulk cancellation, and returns the messages that have been answered with a result. If
 -- skip_running is true, it also returns the messages whose answer is still uncommitted, instead of waiting for them. Despite
 -- the argument's name, this includes messages that are not running.
 --
@@ -167,7 +167,7 @@ BEGIN
 		EXCEPTION WHEN lock_not_available THEN
 			PERFORM pg_sleep(0.2);
 			IF skip_running THEN
-				not_running := not_running || jetbox.first_open_answer(ARRAY (SELECT unnest(ids) EXCEPT SELECT unnest(skipped)));
+				not_running := not_running || ARRAY (SELECT jetbox.open_cancellations(ARRAY (SELECT unnest(ids) EXCEPT SELECT unnest(skipped))));
 			END IF;
 		END;
 	END LOOP;

@@ -26,13 +26,17 @@ BEGIN
 	RETURN outcome;
 END $$;
 
--- cancel_unscheduled closes the job's open batch, or records the job in the inbox, so that workers skip it.
+-- cancel_unscheduled closes the job's open batch, or records the job in the inbox, so that workers skip it. It first waits for any
+-- open transaction that has answered or cancelled the job.
 CREATE OR REPLACE FUNCTION jetbox.cancel_unscheduled(wanted uuid, consumers text[]) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
-	is_answered CONSTANT boolean := EXISTS (SELECT FROM jetbox.answered(ARRAY[wanted]));
+	is_answered boolean;
 	has_ended boolean;
 	job record;
 BEGIN
+	PERFORM pg_advisory_xact_lock_shared(hashtext('jetbox.cancel')); -- see any_cancellation_is_open
+	PERFORM jetbox.lock_answers(ARRAY[wanted]);
+	is_answered := jetbox.is_answered(wanted);
 	IF NOT is_answered AND EXISTS (SELECT FROM jetbox.withdraw_batches(ARRAY[wanted])) THEN
 		RETURN 'cancelled';
 	END IF;
@@ -56,9 +60,11 @@ EXCEPTION WHEN unique_violation THEN -- a worker or another cancellation has com
 	RETURN 'refused';
 END $$;
 
--- cancel cancels a job as part of the caller's transaction. It returns false if the job has ended, was merged or is unknown.
+-- cancel cancels a job as part of the caller's transaction. It returns false if the job has ended, was merged or is unknown, or if
+-- that transaction is running it: the worker could then not record the job, and would roll back the cancellation too.
 CREATE OR REPLACE FUNCTION jetbox.cancel(message_id uuid) RETURNS boolean LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-	SELECT CASE WHEN message_id IS NULL THEN false ELSE jetbox.cancel_job(message_id, session_user, NULL) = 'cancelled' END
+	SELECT CASE WHEN message_id IS NULL OR message_id::text = current_setting('jetbox.message', true) THEN false
+		ELSE jetbox.cancel_job(message_id, session_user, NULL) = 'cancelled' END
 $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.cancel_job(uuid, text, text[]), jetbox.cancel_unscheduled(uuid, text[]), jetbox.cancel(uuid) FROM PUBLIC;

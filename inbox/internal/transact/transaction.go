@@ -76,8 +76,8 @@ WHERE pg_catalog.current_setting(name)::interval BETWEEN '1 ms' AND '1 min'`
 
 // guardSQL makes Postgres end a transaction, and release its locks, if the worker is killed during a statement, or is frozen or
 // disconnected between statements. It does not override settings that are already configured for the database.
-// Not every platform can check a client's connection. If $2 is not empty, it is the ID of the job to record as the cause of any jobs
-// that the transaction enqueues. The last column is the statement_timeout in seconds.
+// Not every platform can check a client's connection. If $2 is not empty, it is the ID of the transaction's job. That job is the cause of any jobs
+// that the transaction enqueues, and jetbox.cancel does not cancel it. The last column is the statement_timeout in seconds.
 const guardSQL = `
 SELECT CASE pg_catalog.current_setting('idle_in_transaction_session_timeout') WHEN '0'
 		THEN pg_catalog.set_config('idle_in_transaction_session_timeout', $1, true) END,
@@ -128,7 +128,7 @@ func (t *Transaction) begin(ctx context.Context, inbox store.Store, ds []*delive
 	rememberRole(&b, conn.Conn().PgConn())
 	database.FindBackend(&b, conn.Conn().PgConn(), &t.backend)
 	var cause string
-	if len(ds) == 1 && !ds[0].HasTurn() { // such a message has no successors, so no other handler will run in this transaction
+	if len(ds) == 1 && (t.Mode == Alone || !ds[0].HasTurn()) { // such a message has no successors, so no other handler will run in this transaction
 		cause = ds[0].Env.ID.String()
 	}
 	var seconds float64
@@ -167,7 +167,14 @@ func RunIn(ctx context.Context, tx pgx.Tx, d *delivery.Delivery) error {
 	if d.RunsOutside() && !d.ExpireIfLate() {
 		t.calls.RunOutside(ctx, context.Background(), d)
 	}
-	return t.Run(ctx, t.Triage([]*delivery.Delivery{d}), nil)
+	const setJobSQL = `SELECT pg_catalog.set_config('jetbox.message', $1, true)` // as in guardSQL
+	if err := database.Exec(ctx, tx, "name the running job", setJobSQL, d.Env.ID.String()); err != nil {
+		return err
+	}
+	if err := t.Run(ctx, t.Triage([]*delivery.Delivery{d}), nil); err != nil {
+		return err
+	}
+	return database.Exec(ctx, tx, "forget the running job", setJobSQL, "")
 }
 
 // teachUUID configures conn to send a uuid.UUID, such as Message.ID, as 16 bytes. Otherwise pgx converts it to a string

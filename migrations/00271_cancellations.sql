@@ -1,0 +1,2 @@
+-- +goose Up
+-- This version changes only functions: see functions/cancel.sql.
