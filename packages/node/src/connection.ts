@@ -24,6 +24,28 @@ export interface Connection {
 export type Address = { DATABASE_URL: string | undefined } | { DATABASE_URL_FILE: string }
 
 const refreshInterval = 15_000
+const passwordSeconds = 10
+
+/** Returns the current settings. If their function is slow, this calls it again, and takes the first answer of any call. */
+async function insist(
+  current: () => Promise<Connection>,
+  warn: (message: string) => void,
+  signal?: AbortSignal,
+): Promise<Connection> {
+  for (const calls = [current()]; ; calls.push(current())) {
+    let timer: NodeJS.Timeout | undefined
+    const timeout = new Promise<undefined>(resolve => {
+      timer = setTimeout(resolve, passwordSeconds * 1000, undefined)
+      if (signal) timer.unref()
+    })
+    const connection = await Promise.race([timeout, ...calls]).finally(() => clearTimeout(timer))
+    if (connection) return connection
+    signal?.throwIfAborted()
+    warn(
+      `cannot get a new database password, because its function has not returned within ${passwordSeconds} seconds: calling it again`,
+    )
+  }
+}
 
 /** Calls `use` with the daemon's connection variables. Secret files stay in a private directory while `use` runs. */
 export async function withAddress(
@@ -32,7 +54,7 @@ export async function withAddress(
   warn: (message: string) => void,
   use: (address: Address) => Promise<void>,
 ): Promise<void> {
-  const connection = await current()
+  const connection = await insist(current, warn)
   const setting = unsupportedSetting(connection)
   if (setting) return use({ DATABASE_URL: fallback(setting, connection, env, warn) })
 
@@ -42,9 +64,10 @@ export async function withAddress(
     const { signal } = finished
     while (await sleep(refreshInterval, true, { signal, ref: false }).catch(() => false)) {
       try {
-        const latest = await current()
+        const latest = await insist(current, warn, signal)
         if (!signal.aborted) files.store('url', connectionString(latest, files))
       } catch (error) {
+        if (signal.aborted) return
         warn(`cannot get a new database password, so the previous one stays in use: ${describe(error).message}`)
       }
     }

@@ -45,6 +45,14 @@ test('the password can come from a function', async t => {
   for (const [name, db] of Object.entries(adapters))
     await t.test(`with ${name}`, () => assert.doesNotReject(new Jetbox({ db, logger }).migrate()))
 
+  await t.test('and a call that hangs is repeated after a warning', async () => {
+    const warnings: string[] = []
+    const hangsOnce = (): Promise<string> => (warnings.length > 0 ? password() : new Promise(() => {}))
+    const db = postgres(new pg.Pool({ ...fields, password: hangsOnce }))
+    await new Jetbox({ db, logger: { ...logger, warn: message => warnings.push(message) } }).migrate()
+    assert.match(warnings.join(), /new database password.*within 10 seconds/)
+  })
+
   await t.test('and jobs keep running after it has changed', async t => {
     const pool = new pg.Pool({ ...fields, password })
     const jobs = new Jetbox({ db: postgres(pool), logger: { ...logger, warn() {}, error() {} } })
