@@ -54,6 +54,12 @@ const slowSeconds = 5
 
 export const expiryHeader = 'Job-Expires-At'
 
+/** Returns a job's expiry time. Like the daemon, this ignores an invalid header, which another publisher may send. */
+export function expiryOf(headers: Record<string, string>): Date | undefined {
+  const time = new Date(headers[expiryHeader] ?? '')
+  return Number.isNaN(time.getTime()) ? undefined : time
+}
+
 /** Otherwise all runs of a schedule would join the trace of the request that created it. */
 function withoutTrace(job: Encoded): Encoded {
   if (!job.headers) return job
@@ -137,8 +143,9 @@ export class Producer<Db> {
         if (types.isPromise(check)) checks.push(check, Promise.allSettled([check])) // it stays handled if a later job throws
       }
       const outgoing: OutgoingJob = { name: kind.name, payload, key: options.key, headers: { ...options.headers } }
-      if (options.expiresAt != null) outgoing.headers[expiryHeader] = expiry(options.expiresAt, label)
-      return { encoded, outgoing }
+      const expires = options.expiresAt == null ? undefined : expiry(options.expiresAt, label)
+      if (expires) outgoing.headers[expiryHeader] = expires
+      return { encoded, outgoing, expires }
     })
     // Wait only if necessary, so that the statement is sent before COMMIT even if the caller forgets to await it.
     if (checks.length > 0) await Promise.all(checks)
@@ -146,7 +153,8 @@ export class Producer<Db> {
     const outgoing = entries.map(entry => entry.outgoing)
     const layers = this.middleware.flatMap(each => each.enqueue?.bind(each, outgoing) ?? [])
     return surround(layers, async () => {
-      for (const { encoded, outgoing } of entries) {
+      for (const { encoded, outgoing, expires } of entries) {
+        if ((outgoing.headers[expiryHeader] ?? expires) !== expires) warnAboutExpiry(outgoing.name)
         if (Object.keys(outgoing.headers).length > 0) encoded.headers = outgoing.headers
       }
       return statement(entries.map(entry => entry.encoded))
@@ -160,6 +168,11 @@ const text = (value: unknown): string | undefined => (value === undefined || val
 function expiry(time: Date, label: string): string {
   if (types.isDate(time) && !Number.isNaN(time.getTime())) return time.toISOString()
   throw new JetboxError(`${label}: expiresAt must be a valid Date`)
+}
+
+function warnAboutExpiry(name: string): void {
+  const fix = 'pass on only the headers that you name, and use the option expiresAt if the job should expire'
+  warnOnce(`job ${name} was enqueued with ${expiryHeader} in its headers, so it expires at that time: ${fix}`)
 }
 
 function encode({ kind, payload, options }: PreparedJob, label: string): Encoded {

@@ -3,7 +3,7 @@ import { type Database, query } from './database.js'
 import { warnOnce } from './errors.js'
 import type { Middleware } from './middleware.js'
 import { JetboxError } from './outcomes.js'
-import { enqueueSQL, expiryHeader, finishedBatch, toJSON } from './producer.js'
+import { enqueueSQL, expiryOf, finishedBatch, toJSON } from './producer.js'
 import { nameOf, toDate } from './status.js'
 import { resume, type Start, startSQL } from './transaction.js'
 import type { Definition, JobContext } from './types.js'
@@ -33,7 +33,7 @@ const ownHeader = /^(content-.*|(repr-)?digest|etag|ce-.*|scheduled-at|job-expir
 
 /** Whether the job's expiry time has passed by the time the job is due. */
 function isLate({ headers, runAt }: EnqueuedJob): boolean {
-  return Date.parse(headers[expiryHeader] ?? '') <= Math.max(Date.now(), runAt?.getTime() ?? 0)
+  return (expiryOf(headers)?.getTime() ?? Infinity) <= Math.max(Date.now(), runAt?.getTime() ?? 0)
 }
 
 /** Runs jobs inside the transaction that has enqueued them, without a daemon. */
@@ -119,6 +119,7 @@ export class TestRunner<Tx extends Db, Db> {
       headers,
       attempt: 1,
       enqueuedAt: runAt ?? new Date(),
+      expiresAt: expiryOf(headers),
       idempotencyKey: `test/${id}`,
       signal: new AbortController().signal,
       cursor: undefined,

@@ -11,6 +11,8 @@ export interface JobContext {
   attempt: number
   /** When the job was enqueued, if jetbox knows. For a scheduled job, this is when it was due. */
   enqueuedAt?: Date | undefined
+  /** The time after which no attempt starts, if the job has one. */
+  expiresAt?: Date | undefined
   /** The same for every attempt. Pass it to the services that you call. */
   idempotencyKey: string
   /** Aborted when the job times out or is cancelled, and shortly before a shutdown stops waiting for it. */

@@ -6,6 +6,7 @@ import { describe } from './errors.js'
 import type { Logger } from './logger.js'
 import type { Middleware } from './middleware.js'
 import { JetboxError, Permanent, RetryAfter, Snooze } from './outcomes.js'
+import { expiryOf } from './producer.js'
 import type { Source } from './source.js'
 import { toDate } from './status.js'
 import { AlreadyEnded, JobTransaction } from './transaction.js'
@@ -119,6 +120,7 @@ export class Worker<Tx> {
       headers: line.headers,
       attempt: line.attempt,
       enqueuedAt: toDate(line.enqueued_at),
+      expiresAt: expiryOf(line.headers),
       idempotencyKey: line.idempotency_key,
       signal,
       cursor: line.cursor,

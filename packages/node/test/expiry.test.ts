@@ -52,3 +52,18 @@ test('an invalid expiry time is refused', async () => {
   }
   await assert.rejects(code.enqueue(pool, null, { expiresAt: inHours(1), uniqueKey: 'u' }), /cannot expire/)
 })
+
+test('a handler gets the expiry time, and passing its headers on causes a warning', async t => {
+  const { mock } = t.mock.method(process, 'emitWarning', () => {})
+  const jobs = new Jetbox({ db, logger })
+  const [expiresAt, invoice] = [inHours(1), jobs.job('invoice', () => {})]
+  const remind = jobs.transactional('remind', async (_, { tx, headers, expiresAt }) => {
+    await invoice.enqueue(tx, null, { headers })
+    return expiresAt
+  })
+  const id = await remind.enqueue(pool, null, { expiresAt })
+  assert.equal(mock.callCount(), 0)
+  work(t, jobs)
+  assert.equal((await jobs.waitFor(pool, id, patiently)).result, expiresAt.toISOString())
+  assert.match(String(mock.calls[0]?.arguments[0]), /job invoice .*Job-Expires-At.*option expiresAt/)
+})
