@@ -1,6 +1,7 @@
 import { type SQL, sql } from 'drizzle-orm'
+import { adapter } from './adapter.js'
 import type { Database, Row } from './database.js'
-import { adapter, type Driver } from './driver.js'
+import type { Driver } from './driver.js'
 import { borrowed, type ClientOrPool, isClient } from './guard.js'
 import { fromPostgresJs, guardPostgresJs, isPostgresJs } from './postgres-js.js'
 import type { Pool } from './source.js'
@@ -53,7 +54,6 @@ export function drizzle<Tx extends Executor>(db: Drizzle<Tx>): Database<Tx, Exec
     ...driver,
     pool,
     revokesTx: true,
-    confirmsCommit: true,
     transaction: work => guarded('', work),
     guarded,
   })

@@ -1,5 +1,6 @@
 // Most libraries send their statements to a node-postgres client, which runs them even after the transaction has ended
-// and the pool has given the client to another caller. The adapters therefore give the library a guarded client.
+// and the pool has given the client to another caller. The adapters therefore give the library a guarded client, and
+// return the real one to its pool only after `Guard.release`.
 import type { Row } from './database.js'
 import { abortedError, endedError, sharedClient } from './driver.js'
 import { JetboxError } from './outcomes.js'
@@ -16,6 +17,20 @@ export interface Client {
 export type ClientOrPool = { connect(): Promise<unknown> }
 
 const ending = /(?:^|;)\s*(COMMIT|ROLLBACK)[\s;]*$/i
+const rollbackToSavepoint = /^\s*ROLLBACK\s+TO\b/i
+
+const rolledBackError = (): Error =>
+  new JetboxError('the transaction was rolled back: await every nested transaction, and do not end tx yourself')
+
+/** Returns a client that sends its statements to `query`. */
+function redirect(real: Client, query: (...args: unknown[]) => unknown): Client {
+  const release = (): never => {
+    throw new JetboxError('tx was released, which only jetbox may do: remove the call of tx.release()')
+  }
+  return new Proxy(real, {
+    get: (target, name) => (name === 'query' ? query : name === 'release' ? release : Reflect.get(target, name)),
+  })
+}
 
 /** Passes statements to a client until its transaction ends. */
 export class Guard {
@@ -23,40 +38,85 @@ export class Guard {
   readonly client: Client
   /** How the transaction has ended, once Postgres has confirmed it. */
   outcome: string | undefined
-  state: 'new' | 'open' | 'ended' = 'new'
+  /** Resolves once `outcome` is final. */
+  readonly ended: Promise<void>
   /** A statement to append to the library's next statement, provided that statement is BEGIN. */
   first = ''
   /** The result of `first`, if it has been sent. */
   firstRows: Row[] | undefined
 
-  constructor(
-    readonly real: Client,
-    private readonly onEnd?: () => void,
-  ) {
-    const query = this.query.bind(this)
-    const release = (): never => {
-      throw new JetboxError('tx was released, which only jetbox may do: remove the call of tx.release()')
-    }
-    this.client = new Proxy(real, {
-      get: (target, name) => (name === 'query' ? query : name === 'release' ? release : Reflect.get(target, name)),
+  private state: 'new' | 'open' | 'ended' = 'new'
+  private mayCommit = true
+  private mayRollBackToSavepoint = true
+  private usedAfterCommit = false
+  private released: Promise<void> | undefined
+  private markEnded = (): void => {}
+  /** Without a listener, a lost connection ends the process. The next statement reports it. */
+  private readonly survive = (): void => {}
+
+  constructor(private readonly real: Client) {
+    this.client = redirect(real, this.query.bind(this))
+    this.ended = new Promise(resolve => {
+      this.markEnded = resolve
     })
+    real.on('error', this.survive)
+  }
+
+  /** Refuses COMMIT from now on. A library that has lost count of its savepoints may send one after its work has failed. */
+  refuseCommit(): void {
+    this.mayCommit = false
+  }
+
+  /** Fails the transaction if a rollback to a savepoint follows, because that could undo the job's answer alone. */
+  keepLaterStatements(): void {
+    this.mayRollBackToSavepoint = false
+  }
+
+  /** Returns a client for the library's commit hooks, which works until `release`. */
+  afterCommit(): Client {
+    return redirect(this.real, (...args) => {
+      if (this.released) return Promise.reject(endedError())
+      this.usedAfterCommit = true
+      return this.real.query(...args)
+    })
+  }
+
+  /** Revokes the guarded clients, and rolls back any open transaction. If that fails, it closes the real client. */
+  release(): Promise<void> {
+    this.state = 'ended'
+    this.released ??= this.leaveIdle().finally(this.markEnded)
+    return this.released
+  }
+
+  private async leaveIdle(): Promise<void> {
+    try {
+      if (!this.outcome || this.usedAfterCommit) await this.real.query('ROLLBACK')
+      this.real.off('error', this.survive)
+    } catch {
+      await this.real.end() // this also rolls back, and the pool discards the client
+    }
   }
 
   private query(...args: unknown[]): unknown {
     const statement = args[0] as string | { text?: string; submit?: unknown }
     const { text = '', submit } = typeof statement === 'string' ? { text: statement } : statement
     const command = ending.exec(text)?.[1]?.toUpperCase()
-    const idle = this.real.getTransactionStatus?.() === 'I'
-    if (this.state === 'new' && !idle) this.state = 'open'
-    const refused = this.state === 'ended' || (this.state === 'open' && idle && command !== 'ROLLBACK')
+    const refusal = this.refusal(command)
     const first = /^BEGIN /i.test(text) && this.first
     this.first = ''
-    if (!refused && !command && !first) return this.real.query(...args)
+    if (!this.mayRollBackToSavepoint && rollbackToSavepoint.test(text)) this.refuseCommit()
+    if (!refusal && !command && !first) return this.real.query(...args)
     if (submit) throw endedError() // a cursor or a stream has no promise to reject
-    if (command) this.onEnd?.()
     const callback = typeof args.at(-1) === 'function' && (args.pop() as (error: unknown, result?: unknown) => void)
-    const result = refused ? Promise.reject(endedError()) : first ? this.begin(text, first) : this.end(command, args)
+    const result = refusal ? Promise.reject(refusal) : first ? this.begin(text, first) : this.end(command, args)
     return callback ? void result.then(value => callback(null, value), callback) : result
+  }
+
+  private refusal(command: string | undefined): Error | undefined {
+    const idle = this.real.getTransactionStatus?.() === 'I'
+    if (this.state === 'new' && !idle) this.state = 'open'
+    if (this.state === 'ended' || (this.state === 'open' && idle && command !== 'ROLLBACK')) return endedError()
+    return command === 'COMMIT' && !this.mayCommit ? rolledBackError() : undefined
   }
 
   private async begin(text: string, first: string): Promise<unknown> {
@@ -69,6 +129,7 @@ export class Guard {
     this.state = 'ended'
     const result = await this.real.query(...args)
     this.outcome = [result].flat().at(-1)?.command
+    this.markEnded()
     if (this.outcome !== command) throw abortedError() // Postgres answers the COMMIT of a failed transaction with ROLLBACK
     return result
   }
@@ -83,21 +144,13 @@ export async function guarded<Result>(
 ): Promise<Result> {
   if (busy.has(client)) throw new JetboxError(sharedClient)
   const guard = new Guard(client)
-  const survive = (): void => {} // without a listener, a lost connection ends the process; the next statement reports it
   busy.add(client)
-  client.on('error', survive)
   try {
     const result = await transaction(guard.client, guard)
     if (guard.outcome === 'COMMIT') return result
-    throw new JetboxError('the transaction was rolled back: await every nested transaction, and do not end tx yourself')
+    throw rolledBackError()
   } finally {
-    guard.state = 'ended'
-    try {
-      if (!guard.outcome) await client.query('ROLLBACK')
-      client.off('error', survive)
-    } catch {
-      await client.end() // this also rolls back, and the pool discards the client
-    }
+    await guard.release()
     busy.delete(client)
   }
 }

@@ -1,6 +1,6 @@
 import type { Knex } from 'knex'
+import { adapter } from './adapter.js'
 import type { Database } from './database.js'
-import { adapter } from './driver.js'
 import { type Guard, guarded } from './guard.js'
 import { type ClientOptions, fromClient, fromProvider, opaque } from './source.js'
 
@@ -25,7 +25,6 @@ export function knex(db: Knex): Database<Knex.Transaction, Knex> {
     root: db,
     methods: ['raw'],
     revokesTx: true,
-    confirmsCommit: true,
     query: async (executor, sql, params) => (await executor.raw(sql.replace(/\$\d+/g, '?'), params)).rows,
     transaction: work => transaction('', work),
     guarded: transaction,

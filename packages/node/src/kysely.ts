@@ -1,6 +1,7 @@
 import { CompiledQuery, type Kysely, type Transaction } from 'kysely'
+import { adapter } from './adapter.js'
 import type { Database, Row } from './database.js'
-import { adapter, endedError } from './driver.js'
+import { endedError, explainEnding, probeSQL } from './driver.js'
 import type { Pool } from './source.js'
 
 /** The adapter for Kysely. Pass the dialect's pool too, because Kysely does not expose it. */
@@ -26,7 +27,9 @@ export function kysely<Schema>(db: Kysely<Schema>, pool?: Pool): Database<Transa
       transformResult: async ({ result }) => result,
     })
     try {
-      return await work(tx).finally(() => ended.add(tx))
+      const result = await work(tx).finally(() => ended.add(tx))
+      await query(real, probeSQL, []).catch(explainEnding)
+      return result
     } catch (error) {
       await Promise.allSettled([query(real, 'SELECT 1', [])]) // the rollback must not overtake the queued statements
       throw error

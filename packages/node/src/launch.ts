@@ -1,9 +1,10 @@
 // Starts the daemon with the application's settings.
+
+import { driverOf } from './adapter.js'
 import { configure, divide, withOptionNames } from './config.js'
 import { type Address, withAddress } from './connection.js'
 import { start } from './daemon.js'
 import { sourceOf } from './database.js'
-import { driverOf } from './driver.js'
 import { toLogger } from './logger.js'
 import type { Middleware } from './middleware.js'
 import { checkOptions } from './options.js'

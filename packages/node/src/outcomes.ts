@@ -3,6 +3,18 @@ export class JetboxError extends Error {
   override name = 'JetboxError'
 }
 
+/** `db.transaction` rejects with this error if the transaction may have committed, as after a lost reply to COMMIT. */
+export class CommitUnknown extends JetboxError {
+  override name = 'CommitUnknown'
+  constructor(cause?: unknown) {
+    super(
+      'it is unknown whether the transaction has committed, because Postgres did not confirm its COMMIT: ' +
+        'check whether its rows exist before you repeat it',
+      { cause },
+    )
+  }
+}
+
 /** Throw this if retrying cannot help. The job becomes a dead letter immediately. */
 export class Permanent extends Error {
   override name = 'Permanent'
@@ -36,7 +48,7 @@ export class Declined<Result = unknown> {
 }
 
 // An application can load this package twice, with import and with require. instanceof accepts the classes of either copy.
-for (const [name, type] of Object.entries({ JetboxError, Permanent, RetryAfter, Snooze, Declined })) {
+for (const [name, type] of Object.entries({ JetboxError, CommitUnknown, Permanent, RetryAfter, Snooze, Declined })) {
   const brand = Symbol.for(`jetbox.${name}`)
   Object.defineProperty(type.prototype, brand, { value: true })
   Object.defineProperty(type, Symbol.hasInstance, {

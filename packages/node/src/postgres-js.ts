@@ -3,7 +3,7 @@
 // connection, including the final COMMIT or ROLLBACK.
 import { basename, dirname } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { endedError } from './driver.js'
+import { endedError, explainEnding, probeSQL } from './driver.js'
 import type { Source } from './source.js'
 
 type Scope = (work: (sql: Transaction) => Promise<unknown>) => Promise<unknown>
@@ -52,9 +52,11 @@ export function guardPostgresJs(client: PostgresJs): Pick<PostgresJs, 'begin'> {
     for (const reject of waiting) reject(ended ? endedError() : lost?.error)
   }
 
-  function send(statement: () => PromiseLike<unknown>): Promise<unknown> {
+  const send = (statement: () => PromiseLike<unknown>): Promise<unknown> =>
+    ended ? Promise.reject(endedError()) : dispatch(statement)
+
+  function dispatch(statement: () => PromiseLike<unknown>): Promise<unknown> {
     return new Promise((resolve, reject) => {
-      if (ended) throw endedError()
       if (lost) throw lost.error
       waiting.add(reject)
       void Promise.resolve(statement())
@@ -64,8 +66,8 @@ export function guardPostgresJs(client: PostgresJs): Pick<PostgresJs, 'begin'> {
   }
 
   /** A statement can fail just before postgres.js reports the lost connection, so the next one waits for that report. */
-  function inTurn(statement: () => PromiseLike<unknown>): Promise<unknown> {
-    const result = previous.then(() => send(statement))
+  function inTurn(statement: () => PromiseLike<unknown>, via = send): Promise<unknown> {
+    const result = previous.then(() => via(statement))
     previous = result
       .catch(() => sleep(1))
       .then(() => {
@@ -109,7 +111,13 @@ export function guardPostgresJs(client: PostgresJs): Pick<PostgresJs, 'begin'> {
             reject(lost.error)
             await abandon()
           }
-          client.begin(sql => work(guard(sql)).finally(settle)).then(resolve, reject)
+          const run = async (sql: Transaction): Promise<unknown> => {
+            const result = await work(guard(sql))
+            ended = true
+            await inTurn(() => sql.unsafe(probeSQL, [], { onexecute }), dispatch).catch(explainEnding)
+            return result
+          }
+          client.begin(sql => run(sql).finally(settle)).then(resolve, reject)
         })
       } catch (error) {
         lost = { error }

@@ -1,5 +1,6 @@
+import { adapter } from './adapter.js'
 import type { Database, Row } from './database.js'
-import { adapter, endedError } from './driver.js'
+import { endedError, explainEnding, probeSQL } from './driver.js'
 import { fromPool, opaque, type Pool } from './source.js'
 
 /** A Prisma client, or the client of an interactive transaction. */
@@ -13,7 +14,41 @@ interface Prisma<Tx> extends Executor {
 
 /** Where Prisma keeps its driver adapter. */
 interface Internals {
-  _engineConfig?: { adapter?: { adapterName: string; connect(): Promise<{ underlyingDriver(): Pool }> } }
+  _clientVersion?: string
+  _engineConfig?: { adapter?: { adapterName: string; connect(): Promise<DriverAdapter> } }
+}
+
+interface DriverAdapter {
+  underlyingDriver(): Pool
+  startTransaction(...args: unknown[]): Promise<DriverTransaction>
+}
+
+/** `commit` and `rollback` only release the connection. Prisma sends the statements with `executeRaw`. */
+interface DriverTransaction {
+  executeRaw(query: { sql: string }): Promise<unknown>
+  commit(): Promise<void>
+  rollback(): Promise<void>
+}
+
+const repaired = new WeakSet<DriverAdapter>()
+
+/** Prisma 6 never releases a connection whose COMMIT or ROLLBACK has failed, so a restart of Postgres can use up the pool. */
+function releaseFailedTransactions(prototype: DriverAdapter): void {
+  if (repaired.has(prototype)) return
+  repaired.add(prototype)
+  const { startTransaction } = prototype
+  prototype.startTransaction = async function (...args) {
+    const tx = await startTransaction.apply(this, args)
+    const execute = tx.executeRaw.bind(tx)
+    tx.executeRaw = query =>
+      execute(query).catch(async error => {
+        if (query.sql !== 'COMMIT' && query.sql !== 'ROLLBACK') throw error
+        await tx.rollback()
+        tx.commit = tx.rollback = async () => {}
+        throw error
+      })
+    return tx
+  }
 }
 
 // Prisma would wait two seconds for a connection, and roll back after five. A job has a timeout of its own.
@@ -29,11 +64,14 @@ interface Operation {
  * An operation such as a nested write has many statements, and Prisma keeps sending them after a rollback. So the
  * transaction ends only once its running operations have finished, and accepts no new ones in the meantime.
  */
-function transaction<Tx, Result>(client: Prisma<Tx>, work: (tx: Tx) => Promise<Result>): Promise<Result> {
+function transaction<Tx extends Executor, Result>(
+  client: Prisma<Tx>,
+  work: (tx: Tx) => Promise<Result>,
+): Promise<Result> {
   const running = new Set<Promise<unknown>>()
   let ended = false
   async function $allOperations({ args, query }: Operation): Promise<unknown> {
-    if (ended) throw endedError()
+    if (ended && !(Array.isArray(args) && args[0] === probeSQL)) throw endedError()
     const operation = Promise.resolve(query(args))
     running.add(operation)
     return operation.finally(() => running.delete(operation))
@@ -43,7 +81,11 @@ function transaction<Tx, Result>(client: Prisma<Tx>, work: (tx: Tx) => Promise<R
     await Promise.allSettled(running)
   }
   const extensible = client as Prisma<Tx> & { $extends(extension: object): Prisma<Tx> }
-  return extensible.$extends({ query: { $allOperations } }).$transaction(tx => work(tx).finally(drain), settings)
+  return extensible.$extends({ query: { $allOperations } }).$transaction(async tx => {
+    const result = await work(tx).finally(drain)
+    await tx.$queryRawUnsafe(probeSQL).then(undefined, explainEnding)
+    return result
+  }, settings)
 }
 
 /** The adapter for Prisma. Handlers receive the client of an interactive transaction. */
@@ -60,7 +102,10 @@ export function prisma<Tx extends Executor>(client: Prisma<Tx>): Database<Tx, Ex
         // With this parameter Prisma verifies the server, whatever sslmode says.
         return opaque('datasource', undefined, process.env.DATABASE_URL?.includes('sslaccept=strict') ? {} : undefined)
       }
-      return fromPool((await factory.connect()).underlyingDriver()) // this opens no connection
+      const connected = await factory.connect() // this opens no connection
+      if ((client as Internals)._clientVersion?.startsWith('6.'))
+        releaseFailedTransactions(Object.getPrototypeOf(connected))
+      return fromPool(connected.underlyingDriver())
     },
   })
 }

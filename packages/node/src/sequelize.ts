@@ -1,8 +1,9 @@
 import { AsyncResource } from 'node:async_hooks'
 import type { Sequelize, Transaction } from 'sequelize'
+import { adapter } from './adapter.js'
 import type { Database, Row } from './database.js'
-import { adapter } from './driver.js'
 import { type Client, Guard } from './guard.js'
+import { type Scope, scopeOf } from './scope.js'
 import { type ClientClass, fromClient, fromProvider } from './source.js'
 
 interface ConnectionManager {
@@ -18,14 +19,47 @@ interface Namespace {
   set(key: 'transaction', value: Transaction | null): unknown
 }
 
+/** The private parts of a transaction. `cleanup` and `forceCleanup` give up its connection. */
+interface Internals {
+  connection: Client & { uuid?: string | undefined }
+  cleanup(): Promise<void>
+  forceCleanup(): Promise<void>
+  _clearCls(): void
+}
+
 const isolationLevel = 'READ COMMITTED' as Transaction.ISOLATION_LEVELS
 
+/** Gives tx a guarded client for good, because its savepoints can ask for the client at any time. */
+function protect(db: Sequelize, tx: Transaction): Guard {
+  const internals = tx as Transaction & Internals
+  const real = internals.connection
+  const guard = new Guard(real)
+  let released: Promise<void> | undefined
+  function cleanup(): Promise<void> {
+    internals._clearCls()
+    released ??= guard.release().then(() => {
+      real.uuid = undefined
+      return db.connectionManager.releaseConnection(real)
+    })
+    return released
+  }
+  Object.assign(internals, { connection: guard.client, cleanup, forceCleanup: cleanup })
+  return guard
+}
+
+const implicitScope = ({ connectionManager: manager }: Sequelize): Scope =>
+  scopeOf(manager, scope => {
+    const get = manager.getConnection.bind(manager)
+    manager.getConnection = options => (scope.isLeftOver ? scope.admit().then(() => get(options)) : get(options))
+  })
+
 /**
- * Sequelize forgets its implicit transaction after a rollback, so a handler that is still running would write outside of
- * it. `work` therefore runs in its own context, which keeps referring to the transaction unless that commits.
+ * Runs work in a context of its own. If work fails, that context keeps referring to the transaction, which then refuses the
+ * implicit queries of leftover code. If work succeeds, those queries leave the transaction, and wait for its commit.
  */
-function keepImplicit<Result>(
+function runImplicitly<Result>(
   namespace: Namespace,
+  scope: Scope,
   tx: Transaction,
   guard: Guard,
   work: (tx: Transaction, guard: Guard) => Promise<Result>,
@@ -33,8 +67,13 @@ function keepImplicit<Result>(
   return new Promise((resolve, reject) => {
     namespace.run(() => {
       namespace.set('transaction', tx)
-      tx.afterCommit(AsyncResource.bind(() => void (guard.outcome === 'COMMIT' && namespace.set('transaction', null))))
-      work(tx, guard).then(resolve, reject)
+      const leave = AsyncResource.bind(() => namespace.set('transaction', null))
+      scope
+        .run(guard, () => work(tx, guard))
+        .then(result => {
+          leave()
+          resolve(result)
+        }, reject)
     })
   })
 }
@@ -48,19 +87,14 @@ function clientOptions({ host, port, username, password, database, dialectOption
 export function sequelize(db: Sequelize): Database<Transaction, Transaction | Sequelize> {
   const transaction = <Result>(work: (tx: Transaction, guard: Guard) => Promise<Result>): Promise<Result> =>
     db.transaction({ isolationLevel }, tx => {
-      const holder = tx as Transaction & { connection: Client }
-      const real = holder.connection
-      // The pool must get the real client back. Savepoints keep the guarded one.
-      const guard = new Guard(real, () => Object.assign(holder, { connection: real }))
-      holder.connection = guard.client
+      const guard = protect(db, tx)
       const namespace = (db.constructor as { _cls?: Namespace })._cls
-      return namespace ? keepImplicit(namespace, tx, guard, work) : work(tx, guard)
+      return namespace ? runImplicitly(namespace, implicitScope(db), tx, guard, work) : work(tx, guard)
     })
   return adapter<Transaction, Transaction | Sequelize>({
     root: db,
     methods: ['afterCommit', 'authenticate'],
     revokesTx: true,
-    confirmsCommit: true,
     async query(executor, sql, bind) {
       const transaction = 'commit' in executor ? executor : undefined
       const [rows] = await db.query(sql, { bind, transaction, useMaster: true, nest: false, plain: false })

@@ -1,6 +1,7 @@
 // What the worker finds out about the application's database before it starts the daemon.
 import { setTimeout as sleep } from 'node:timers/promises'
-import { ask, type Driver, sharedClient, transact } from './driver.js'
+import { transact } from './commit.js'
+import { ask, type Driver, sharedClient } from './driver.js'
 import { describe } from './errors.js'
 import type { Logger } from './logger.js'
 import { JetboxError } from './outcomes.js'

@@ -1,18 +1,16 @@
 // The transaction of a transactional job, in which its changes and its answer are committed together.
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Outcome } from './call.js'
+import { commit, hasCommitted, type Identity, type Prepared, sessionSQL } from './commit.js'
 import { query } from './database.js'
 import {
   abortedError,
   ask,
-  confirmCommit,
   type Driver,
   type Finish,
   failedTransaction,
-  hasCommitted,
+  type Guarded,
   noTransaction,
-  statusOf,
-  transact,
 } from './driver.js'
 import { causes, sqlState } from './errors.js'
 import { JetboxError, Permanent, Snooze } from './outcomes.js'
@@ -33,9 +31,10 @@ class LeftTransaction extends Permanent {
 }
 
 /** The state of a transaction before the handler was called. */
-export type Start = { xid: string; role: string }
+export type Start = Identity & { role: string }
 
-export const startSQL = `SELECT pg_current_xact_id()::text AS xid, current_setting('role') AS role`
+export const startSQL = `SELECT pg_current_xact_id()::text AS xid, current_setting('role') AS role,
+  ${sessionSQL('pg_backend_pid()')} AS session`
 // This is a statement of its own, because the handler's role may not be allowed to use the schema jetbox.
 const roleSQL = `SELECT set_config('role', $1::text, true) AS role`
 const checkSQL = 'SELECT jetbox.check_transaction($1::text::xid8)::text AS intact'
@@ -76,43 +75,44 @@ interface Setup<Tx> {
 /** One attempt of a transactional job. */
 export class JobTransaction<Tx> {
   private start: Start | undefined
+  private guard: Guarded | undefined
   private handling: Promise<Outcome> | undefined
   /** Whether a COMMIT by the handler has been ruled out. */
   private intact = false
-  private answered: Outcome | undefined
   private ended = false
 
   constructor(private readonly setup: Setup<Tx>) {}
 
   /** Settles once the transaction has ended and the handler has returned, because until then the job must keep its key. */
   async run(): Promise<Outcome> {
-    const { driver, signal } = this.setup
+    const { driver, signal, warn } = this.setup
     try {
-      const outcome = await new Promise<Outcome>((resolve, reject) => {
+      return await new Promise<Outcome>((resolve, reject) => {
         signal.addEventListener('abort', () => (this.start ? void this.interrupt(this.start) : reject(signal.reason)))
-        transact(driver, startSQL, (tx, [row], finish) => this.work(tx, row as Start, finish)).then(resolve, reject)
+        commit(
+          driver,
+          startSQL,
+          (tx, [row], finish, guard) => this.work(tx, row as Start, finish, guard),
+          error => warn('the job has committed, but your database library then failed', error),
+        ).then(resolve, reject)
       }).finally(() => {
         this.ended = true
       })
-      if (this.start) await confirmCommit(driver, this.start.xid)
-      return outcome
     } catch (error) {
+      // If the answer has committed after all, the daemon finds it in the inbox and ignores this failure.
+      const left = !(error instanceof LeftTransaction) && (await this.handlerHasCommitted())
       await Promise.allSettled([this.handling])
-      if (this.answered && this.start && (await hasCommitted(driver, this.start.xid))) {
-        this.setup.warn('the job has committed, but your database library then failed', error)
-        return this.answered
-      }
-      throw !(error instanceof LeftTransaction) && (await this.handlerHasCommitted())
-        ? new LeftTransaction(error)
-        : error
+      throw left ? new LeftTransaction(error) : error
     }
   }
 
-  private async work(tx: Tx, start: Start, finish?: Finish): Promise<Outcome> {
+  private async work(tx: Tx, start: Start, finish?: Finish, guard?: Guarded): Promise<Prepared<Outcome>> {
     const { driver, signal, id, subject } = this.setup
     signal.throwIfAborted()
     this.start = start
+    this.guard = guard
     const outcome = await this.handle(tx, start)
+    guard?.keepLaterStatements()
     const [sql, params] = [answerSQL(outcome.declined), [id, subject, outcome.json, start.xid]]
     // A result may contain sensitive data, so it must not be inlined in the SQL text.
     if (finish && outcome.json === 'null') {
@@ -126,8 +126,7 @@ export class JobTransaction<Tx> {
       await query<unknown>(driver, tx, sql, params).catch(explain)
     }
     this.intact = true
-    this.answered = outcome
-    return outcome
+    return { result: outcome, identity: start }
   }
 
   private async handle(tx: Tx, start: Start): Promise<Outcome> {
@@ -151,8 +150,9 @@ export class JobTransaction<Tx> {
 
   private async handlerHasCommitted(): Promise<boolean> {
     if (!this.start || this.intact) return false
+    if (this.guard?.outcome === 'COMMIT') return true
     try {
-      return (await statusOf(this.setup.driver, this.start.xid)) === 'committed'
+      return await hasCommitted(this.setup.driver, this.start)
     } catch (error) {
       this.setup.warn('the job has lost its connection, and counts as rolled back', error)
       return false
@@ -160,15 +160,16 @@ export class JobTransaction<Tx> {
   }
 
   /** A rollback has to wait for a running statement, so this cancels the statement, and eventually ends its session. */
-  private async interrupt({ xid }: Start): Promise<void> {
+  private async interrupt({ xid, session }: Start): Promise<void> {
     const { driver, source, warn } = this.setup
     for (let round = 1; driver.revokesTx; round++) {
       await sleep(500 * round, undefined, { ref: false })
       if (this.ended) return
       // The session's default role may lack the privilege that its login role has.
       const sql = `SELECT set_config('role', 'none', true), pg_${round < 3 ? 'cancel' : 'terminate'}_backend(pid)::text
-        FROM pg_stat_activity WHERE backend_xid = $1::text::xid8::xid`
-      const sent = source.queryBesidePool ? source.queryBesidePool(sql, [xid]) : ask(driver, sql, [xid])
+        FROM pg_stat_activity WHERE backend_xid = $1::text::xid8::xid AND ${sessionSQL('pid')} = $2::text`
+      const params = [xid, session]
+      const sent = source.queryBesidePool ? source.queryBesidePool(sql, params) : ask(driver, sql, params)
       await sent.catch(error =>
         warn('cannot interrupt the statement of a job that has timed out or was cancelled', error),
       )

@@ -1,41 +1,49 @@
 import { AsyncLocalStorage } from 'node:async_hooks'
 import type { DataSource, EntityManager, QueryRunner } from 'typeorm'
+import { adapter, loadedImplicitLibrary } from './adapter.js'
 import type { Database } from './database.js'
-import { adapter, endedError, loadedImplicitLibrary, type Open } from './driver.js'
+import { endedError, type Open } from './driver.js'
 import { Guard, guarded } from './guard.js'
 import { JetboxError } from './outcomes.js'
+import { type Scope, scopeOf } from './scope.js'
 import { fromPool, type Pool } from './source.js'
 
 export type Executor = EntityManager | DataSource | QueryRunner
 
-/** The state of the transaction to which the calling code belongs. Commit hooks belong to none. */
-type Scope = AsyncLocalStorage<{ revoked: boolean }>
-
-const scopes = new WeakMap<DataSource, Scope>()
-
-/**
- * Libraries forget their implicit transaction when it ends, so a handler that is still running would write outside of it.
- * Such a write needs a new query runner, so this function patches the data source to refuse to create one.
- */
-function scopeOf(dataSource: DataSource): Scope {
-  const known = scopes.get(dataSource)
-  if (known) return known
-  const scope: Scope = new AsyncLocalStorage()
-  const create = dataSource.createQueryRunner.bind(dataSource)
-  dataSource.createQueryRunner = mode => {
-    if (scope.getStore()?.revoked) throw endedError()
-    return create(mode)
-  }
-  scopes.set(dataSource, scope)
-  return scope
-}
+/** A statement outside of a transaction needs a new query runner, so that is where leftover code waits. */
+const implicitScope = (dataSource: DataSource): Scope =>
+  scopeOf(dataSource, scope => {
+    const create = dataSource.createQueryRunner.bind(dataSource)
+    dataSource.createQueryRunner = mode => {
+      const runner = create(mode)
+      if (!scope.isLeftOver) return runner
+      const connect = runner.connect.bind(runner)
+      runner.connect = () => scope.admit().then(connect)
+      return runner
+    }
+  })
 
 /** The query runner of the transaction in whose `work` callback the calling code is running. */
 const working = new AsyncLocalStorage<QueryRunner>()
 
-/** Sends the runner's statements to the guard, except for those that subscribers run after the commit. */
+/** Sends the runner's statements through the guard. Only subscribers may use the runner after the commit. */
 function protect(runner: QueryRunner, guard: Guard): void {
-  runner.connect = async () => (guard.outcome === 'COMMIT' && working.getStore() !== runner ? guard.real : guard.client)
+  const release = runner.release.bind(runner)
+  runner.release = () => guard.release().then(release)
+  runner.connect = async () =>
+    guard.outcome === 'COMMIT' && working.getStore() !== runner ? guard.afterCommit() : guard.client
+}
+
+/** A library may keep passing the runner to leftover code until the commit. That code's statements move to the pool. */
+function divertLeftOverCode(runner: QueryRunner, dataSource: DataSource, scope: Scope): void {
+  const [query, start] = [runner.query.bind(runner), runner.startTransaction.bind(runner)]
+  const isLeftOver = (): boolean => scope.isLeftOver && working.getStore() === runner
+  async function queryOutside(...args: Parameters<typeof query>): Promise<unknown> {
+    const other = dataSource.createQueryRunner('master')
+    return other.query(...args).finally(() => other.release())
+  }
+  runner.query = ((...args: Parameters<typeof query>) => (isLeftOver() ? queryOutside : query)(...args)) as typeof query
+  runner.startTransaction = level => (isLeftOver() ? Promise.reject(endedError()) : start(level))
 }
 
 async function transaction<Result>(
@@ -54,27 +62,28 @@ async function transaction<Result>(
 }
 
 async function adopt<Result>(
-  scope: Scope,
+  dataSource: DataSource,
   open: Open<EntityManager>,
-  work: (tx: EntityManager) => Promise<Result>,
+  work: (tx: EntityManager, guard: Guard) => Promise<Result>,
 ): Promise<Result> {
   const fix = 'make the function that you pass to openedBy begin a new transaction, and pass on its entity manager'
-  const state = { revoked: false }
-  let guard: Guard | undefined
-  const result = await open(async tx => {
-    const runner = tx.queryRunner
-    if (!runner?.isTransactionActive) throw new JetboxError(`the entity manager is not in a transaction: ${fix}`)
-    guard = new Guard(await runner.connect())
-    protect(runner, guard)
-    try {
-      return await scope.run(state, () => working.run(runner, work, tx))
-    } finally {
-      state.revoked = true
-    }
-  })
-  if (guard?.outcome !== 'COMMIT') throw new JetboxError(`the transaction has not committed: ${fix}`)
-  state.revoked = false // no retry will repeat what the handler has left running in the background
-  return result
+  const scope = implicitScope(dataSource)
+  let adopted: Guard | undefined
+  try {
+    const result = await open(async tx => {
+      const runner = tx.queryRunner
+      if (!runner?.isTransactionActive) throw new JetboxError(`the entity manager is not in a transaction: ${fix}`)
+      const guard = new Guard(await runner.connect())
+      adopted = guard
+      protect(runner, guard)
+      divertLeftOverCode(runner, dataSource, scope)
+      return scope.run(guard, () => working.run(runner, work, tx, guard))
+    })
+    if (adopted?.outcome === 'COMMIT') return result
+    throw new JetboxError(`the transaction has not committed: await every nested transaction, ${fix}`)
+  } finally {
+    await adopted?.release()
+  }
 }
 
 /** The adapter for TypeORM. Handlers receive an entity manager that is in a transaction. */
@@ -83,11 +92,10 @@ export function typeorm(dataSource: DataSource): Database<EntityManager, Executo
     root: dataSource,
     methods: ['query'],
     revokesTx: true,
-    confirmsCommit: true,
     query: (executor, sql, params) => (executor as EntityManager).query(sql, params),
     transaction: work => transaction(dataSource, work),
     guarded: (_, work) => transaction(dataSource, work), // `first` runs later, because a subscriber may set a role
-    adopt: (open, work) => adopt(scopeOf(dataSource), open, work),
+    adopt: (open, work) => adopt(dataSource, open, work),
     bypassed: () => ('@transactional/data-source' in dataSource ? 'typeorm-transactional' : loadedImplicitLibrary()),
     async describeSource() {
       const { master } = dataSource.driver as { master?: Pool }

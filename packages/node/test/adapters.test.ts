@@ -133,6 +133,21 @@ for (const name of Object.keys(libraries)) {
       )
     }
 
+    if (implicitly) {
+      await t.test('lets implicit statements continue across the commit', async () => {
+        let background: Promise<void> | undefined
+        async function audit(): Promise<void> {
+          for (let n = 0; n < 9; n++) await implicitly?.(`INSERT INTO effect (step, n) VALUES ('audit', ${n})`)
+          await db.transaction(async tx => void (await execute(tx, `INSERT INTO effect (step, n) VALUES ('audit', 9)`)))
+        }
+        await db.transaction(async () => {
+          background = audit()
+        })
+        await background
+        assert.deepEqual((await effects('audit')).join(''), '0123456789')
+      })
+    }
+
     if (!nest) return
     const write = async (tx: unknown, n: number): Promise<void> =>
       void (await execute(tx, `INSERT INTO effect (step, n) VALUES ('${name}', ${n})`))

@@ -14,6 +14,12 @@ export interface Library<Tx = unknown, Db = unknown> {
   root: Db
   /** Runs a statement through the library's own API. */
   execute(tx: Tx, sql: string): PromiseLike<unknown>
+  /** Runs work in a transaction of the library's own, without jetbox. */
+  transaction(work: (tx: Tx) => Promise<void>): Promise<unknown>
+  /** Stores an effect with a helper that may need several statements, if the library has one. */
+  save?(tx: Tx, effect: { step: string; n: number }): PromiseLike<unknown>
+  /** Ends the transaction, if the library has methods for that. */
+  end?(tx: Tx, how: 'commit' | 'rollback'): PromiseLike<unknown> | undefined
   /** Runs a statement in the implicit transaction, as a service would, if the library has one. */
   implicitly?(sql: string): PromiseLike<unknown>
   /** Registers a hook that runs after the commit, if the library has them. The hook receives a way to run statements. */
@@ -34,14 +40,19 @@ async function onPostgresJs(client: postgresJs.Sql): Promise<Library> {
   return library(db, {
     root,
     execute: (tx, sql) => tx.execute(sql),
+    transaction: db.transaction, // a transaction of postgres.js 3 itself crashes the process if it loses its connection
     nest: (tx, work) => tx.transaction(work),
     close: () => client.end(),
   })
 }
 
 async function onTypeORM(url: string, poolSize: number): Promise<Library & { root: DataSource }> {
-  const { DataSource } = await import('typeorm')
-  const root = new DataSource({ type: 'postgres', url, poolSize })
+  const { DataSource, EntitySchema } = await import('typeorm')
+  const effects = new EntitySchema<{ id: string; step: string; n: number }>({
+    name: 'effect',
+    columns: { id: { type: 'bigint', primary: true, generated: true }, step: { type: 'text' }, n: { type: 'int' } },
+  })
+  const root = new DataSource({ type: 'postgres', url, poolSize, entities: [effects] })
   const db = (await import('jetbox/typeorm')).typeorm(root)
   await root.initialize()
   root.subscribers.push({
@@ -51,6 +62,9 @@ async function onTypeORM(url: string, poolSize: number): Promise<Library & { roo
     ...library(db, {
       root,
       execute: (tx, sql) => tx.query(sql),
+      transaction: work => root.transaction(work),
+      save: (tx, effect) => tx.save(effects, effect),
+      end: (tx, how) => tx.queryRunner?.[`${how}Transaction`](),
       onCommit: (tx, hook) => void Object.assign(tx.queryRunner?.data ?? {}, { hook }),
       nest: (tx, work) => tx.transaction(work),
       close: () => root.destroy(),
@@ -60,23 +74,40 @@ async function onTypeORM(url: string, poolSize: number): Promise<Library & { roo
 }
 
 async function onSequelize(url: string, max: number): Promise<Library> {
-  const { Sequelize } = await import('sequelize')
-  const root = new Sequelize(url, { pool: { max }, logging: false })
+  const { DataTypes, Sequelize } = await import('sequelize')
+  const root = new Sequelize(url, {
+    pool: { max },
+    logging: false,
+    define: { timestamps: false, freezeTableName: true },
+  })
+  const effects = root.define('effect', { step: DataTypes.TEXT, n: DataTypes.INTEGER })
   const db = (await import('jetbox/sequelize')).sequelize(root)
   return library(db, {
     root,
     execute: (transaction, sql) => root.query(sql, { transaction }),
+    transaction: work => root.transaction(work),
+    save: (transaction, where) => effects.findOrCreate({ where, transaction }),
+    end: (tx, how) => tx[how](),
     onCommit: (tx, hook) => tx.afterCommit(async () => void (await hook(sql => root.query(sql)))),
     nest: (transaction, work) => root.transaction({ transaction }, work),
     close: () => root.close(),
   })
 }
 
+/** Lifts Prisma's time limits, which a busy machine can exceed. */
+const patient = { timeout: 600_000, maxWait: 600_000 }
+
+const onNodePostgres = (pool: pg.Pool): Omit<Library<pg.ClientBase, pg.Pool>, 'db' | 'root'> => ({
+  execute: (tx, sql) => tx.query(sql),
+  transaction: ownAdapter(() => pool.connect()).transaction,
+  close: () => pool.end(),
+})
+
 export const libraries: Record<string, (connectionString: string, max: number) => Promise<Library>> = {
   async pg(connectionString, max) {
     const root = new pg.Pool({ connectionString, max })
     const db = (await import('jetbox/pg')).postgres(root)
-    return library(db, { root, execute: (tx, sql) => tx.query(sql), close: () => root.end() })
+    return library<pg.ClientBase, pg.ClientBase | pg.Pool>(db, { ...onNodePostgres(root), root })
   },
   async drizzle(connectionString, max) {
     const root = (await import('drizzle-orm/node-postgres')).drizzle(new pg.Pool({ connectionString, max }))
@@ -84,6 +115,7 @@ export const libraries: Record<string, (connectionString: string, max: number) =
     return library(db, {
       root,
       execute: (tx, sql) => tx.execute(sql),
+      transaction: work => root.transaction(work),
       nest: (tx, work) => tx.transaction(work),
       close: () => root.$client.end(),
     })
@@ -99,7 +131,12 @@ export const libraries: Record<string, (connectionString: string, max: number) =
     const plugins = [new CamelCasePlugin(), new ParseJSONResultsPlugin()]
     const root = new Kysely({ dialect: new PostgresDialect({ pool }), plugins })
     const db = (await import('jetbox/kysely')).kysely(root, pool)
-    return library(db, { root, execute: (tx, text) => sql.raw(text).execute(tx), close: () => pool.end() })
+    return library(db, {
+      root,
+      execute: (tx, text) => sql.raw(text).execute(tx),
+      transaction: work => root.transaction().execute(work),
+      close: () => pool.end(),
+    })
   },
   async knex(connectionString, max) {
     const root = (await import('knex')).default({ client: 'pg', connection: connectionString, pool: { min: 0, max } })
@@ -107,6 +144,8 @@ export const libraries: Record<string, (connectionString: string, max: number) =
     return library(db, {
       root,
       execute: (tx, sql) => tx.raw(sql),
+      transaction: work => root.transaction(work),
+      end: (tx, how) => tx[how](),
       nest: (tx, work) => tx.transaction(work),
       close: () => root.destroy(),
     })
@@ -122,6 +161,8 @@ export const libraries: Record<string, (connectionString: string, max: number) =
     return library(db, {
       root,
       execute: (tx, sql) => tx.$executeRawUnsafe(sql),
+      transaction: work => root.$transaction(work, patient),
+      save: (tx, data) => tx.effect.upsert({ where: { id: -1 }, create: data, update: {} }),
       nest: (tx, work) => tx.$transaction(work),
       close: () => root.$disconnect(),
     })
@@ -130,7 +171,12 @@ export const libraries: Record<string, (connectionString: string, max: number) =
     const { PrismaClient, PrismaPg } = await import('./prisma6/index.js')
     const root = new PrismaClient({ adapter: new PrismaPg({ connectionString, max }) })
     const db = (await import('jetbox/prisma')).prisma(root)
-    return library(db, { root, execute: (tx, sql) => tx.$executeRawUnsafe(sql), close: () => root.$disconnect() })
+    return library(db, {
+      root,
+      execute: (tx, sql) => tx.$executeRawUnsafe(sql),
+      transaction: work => root.$transaction(work, patient),
+      close: () => root.$disconnect(),
+    })
   },
   // The libraries for implicit transactions come last, because they change global state.
   async 'sequelize-cls'(url, max) {
@@ -202,6 +248,6 @@ export async function open(name = '', max = 10, connectionString = process.env.D
   const root = new pg.Pool({ connectionString, max })
   return library(
     ownAdapter(() => root.connect()),
-    { root, execute: (tx, sql) => tx.query(sql), close: () => root.end() },
+    { ...onNodePostgres(root), root },
   )
 }
