@@ -48,7 +48,12 @@ type deployment struct {
 
 func deploy(t *testing.T, app application) *deployment {
 	t.Helper()
-	d := &deployment{newBareLab(t), app}
+	return deployOn(newBareLab(t), app)
+}
+
+func deployOn(l *lab, app application) *deployment {
+	t, d := l.t, &deployment{l, app}
+	t.Helper()
 	// The tests count attempts, and a Python pool would use one on each connection that has timed out.
 	d.exec(`ALTER DATABASE ` + pgx.Identifier{d.db.Config().ConnConfig.Database}.Sanitize() + ` RESET idle_session_timeout`)
 	d.exec(`CREATE TABLE effect (id bigserial PRIMARY KEY, step text NOT NULL, key text, n int NOT NULL)`)

@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
@@ -44,6 +45,11 @@ func TestNodePackage(t *testing.T) {
 		check(t, adapter, nodeApplication(dir, "transactions", adapter), claims{
 			"FollowsTheRulesAboutTransactions": func(d *deployment) { d.followsTheRulesAboutTransactions() },
 		})
+		var lacks []string
+		if strings.HasPrefix(adapter, "sequelize") { // it gives the same name to the first savepoint of each level
+			lacks = []string{"nested savepoints"}
+		}
+		check(t, adapter, nodeApplication(dir, "careless", adapter), carelessClaims(lacks...))
 	}
 	for adapter, trips := range map[string]roundTrips{
 		"pg":      {withoutResult: 3, withResult: 5},

@@ -25,6 +25,7 @@ package integration_test
 // runs the steps in such a transaction.
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -238,6 +239,9 @@ func startFaultyProxy(t *testing.T, database string) *faultyProxy {
 
 var beginStatement = regexp.MustCompile(`(?i)(begin|start transaction)[ ;\x00]`)
 
+// loseReplyToCommit is a text that makes the proxy close the client's connection when it forwards the COMMIT of that transaction.
+const loseReplyToCommit = "lose the reply"
+
 // forward reports every error to the client by closing its connection.
 func (p *faultyProxy) forward(client net.Conn, target string) {
 	defer func() { _ = client.Close() }()
@@ -254,10 +258,14 @@ func (p *faultyProxy) forward(client net.Conn, target string) {
 		_ = client.Close()
 	}()
 	buffer := make([]byte, 1<<16)
-	for {
+	for losesReply := false; ; {
 		n, err := client.Read(buffer)
 		if err != nil || beginStatement.Match(buffer[:n]) && p.failedBegins.Add(-1) >= 0 {
 			return
+		}
+		losesReply = bytes.Contains(buffer[:n], []byte(loseReplyToCommit)) || losesReply && !beginStatement.Match(buffer[:n])
+		if losesReply && commitStatement.Match(buffer[:n]) {
+			_ = client.Close()
 		}
 		p.mu.Lock()
 		p.sent[client] = append(p.sent[client], buffer[:n]...)
