@@ -73,6 +73,11 @@ func (c *clock) at(t time.Time) moment {
 
 func (c *clock) now() moment { return c.at(time.Now()) }
 
+// lagBefore returns how much real time the machine lost in the few seconds before t.
+func (c *clock) lagBefore(t time.Time) time.Duration {
+	return 2*slack - (c.at(t) - c.at(t.Add(-2*slack)))
+}
+
 // sleep waits for a period of machine time.
 func (c *clock) sleep(ctx context.Context, d time.Duration) error {
 	for end := c.now() + d; c.now() < end; {

@@ -155,6 +155,9 @@ var controls = map[string]func(*history, *job){
 	},
 
 	"rule 9: a transaction of the application is aborted": func(h *history, _ *job) { h.aborts = []string{"deadlock detected"} },
+
+	"rule 1: an expired job becomes a dead letter":        func(_ *history, j *job) { diesWith(j, rejected); j.expires = second(21) },
+	"rule 10: the leader loses its lease without a fault": func(h *history, _ *job) { h.vacancies = []vacancy{{at: second(30)}} },
 }
 
 // saturate makes the job wait while other jobs use the whole capacity of the process.
@@ -188,8 +191,9 @@ func TestRules_AcceptWhatTheSpecificationAllows(t *testing.T) {
 			h.addEvent(resume, 39, rule{})
 			startsAt(j, 40)
 		},
-		"a wait during a failover": func(h *history, j *job) { h.addEvent(kill, 21, rule{}); startsAt(j, 35) },
-		"a wait for capacity":      saturate,
+		"a wait during a failover":  func(h *history, j *job) { h.addEvent(kill, 21, rule{}); startsAt(j, 35) },
+		"a new leader after a kill": func(h *history, _ *job) { h.addEvent(kill, 28, rule{}); h.vacancies = []vacancy{{at: second(30)}} },
+		"a wait for capacity":       saturate,
 		"a wait for a concurrency limit": func(h *history, j *job) {
 			h.addEvent(setRule, 1, rule{atOnce: 1})
 			h.addJob(20, 39).key = ""
@@ -199,6 +203,29 @@ func TestRules_AcceptWhatTheSpecificationAllows(t *testing.T) {
 		h, j := correctHistory()
 		if change(h, j); len(check(h)) > 0 {
 			t.Errorf("%s violates %q", name, check(h))
+		}
+	}
+}
+
+func TestRules_ExcuseNoWaitForAnExpiredJobOrAnotherQueuesBacklog(t *testing.T) {
+	t.Parallel()
+	for name, change := range map[string]func(*history){
+		"an expired job": func(h *history) {
+			h.addEvent(setRule, 1, rule{ordered: true})
+			o := h.addJob(39, 40)
+			o.runs, o.expires = nil, second(10)
+		},
+		"a backlog": func(h *history) {
+			for range capacity {
+				o := h.addJob(20, 40)
+				o.subject, o.key = backlogSubject, ""
+			}
+		},
+	} {
+		h, j := correctHistory()
+		startsAt(j, 40)
+		if change(h); !stalled(h, j, during(25, 35)) {
+			t.Errorf("a job may wait for %s", name)
 		}
 	}
 }

@@ -43,7 +43,7 @@ func (p *performance) finish(ctx context.Context) error {
 	if err := errors.Join(p.awaitEnds(ctx, 45*time.Second, help), p.look(ctx)); err != nil {
 		return err
 	}
-	if err := p.sendLateDuplicates(ctx); err != nil {
+	if err := errors.Join(p.sendLateDuplicates(ctx), p.readVacancies(ctx)); err != nil {
 		return err
 	}
 	// A graceful shutdown lets any duplicate that is still running finish.

@@ -11,11 +11,12 @@ import (
 
 // history is everything that a scenario did and observed. The rules read nothing else.
 type history struct {
-	jobs   []*job
-	events []event
-	lives  []life
-	looks  []look
-	aborts []string // the errors of the application's transactions
+	jobs      []*job
+	events    []event
+	lives     []life
+	looks     []look
+	aborts    []string // the errors of the application's transactions
+	vacancies []vacancy
 	// retriedAll is when the test first ran jetbox retry --all to finish the remaining jobs, or zero if it has not.
 	retriedAll time.Time
 }
@@ -42,6 +43,7 @@ type job struct {
 	messages               messages // the group in which it was sent
 	members                []*job   // set only for the final job of a batch
 	sent, due              moment
+	expires                moment // zero unless its expiry time has passed
 	// origin is the time from which a filter must select the job. For a job that another job has enqueued, it is when the original job
 	// was sent. For an event, it is when the event was first seen in the database.
 	origin    moment

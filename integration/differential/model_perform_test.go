@@ -36,8 +36,10 @@ func (p *performance) perform(ctx context.Context, i instruction) error {
 		return err
 	}
 	switch i.verb() {
-	case useNATS, declare:
+	case useNATS, shrinkQueues, declare:
 		return nil
+	case stallMaintenance:
+		return p.exec(ctx, stallSQL, i.number("seconds"))
 	case waitAWhile:
 		return p.clock.sleep(ctx, time.Duration(i.number("seconds"))*time.Second)
 	case takeLook:
@@ -88,10 +90,11 @@ func (p *performance) act(ctx context.Context, i instruction, e *event) error {
 	switch e.verb {
 	case setRule:
 		e.rule = rule{ordered: i.has("ordered"), fair: i.has("fair"), atOnce: i.number("at-once"), perSecond: i.number("per-second")}
+		e.rule.perSecondPerKey = i.number("per-second-per-key")
 		if e.rule == (rule{}) {
 			return p.exec(ctx, `DELETE FROM jetbox.subject WHERE pattern = $1`, e.filter.subject)
 		}
-		return p.exec(ctx, ruleSQL, e.filter.subject, e.rule.ordered, e.rule.fair, e.rule.atOnce, e.rule.perSecond)
+		return p.exec(ctx, ruleSQL, e.filter.subject, e.rule.ordered, e.rule.fair, e.rule.atOnce, e.rule.perSecond, e.rule.perSecondPerKey)
 	case startProcess:
 		return p.start(ctx, i)
 	case stopProcess, kill:
@@ -149,8 +152,9 @@ func (p *performance) resumeQueues(ctx context.Context) error {
 }
 
 const ruleSQL = `
-INSERT INTO jetbox.subject (pattern, ordered, fair, at_once, per_second) VALUES ($1, $2, $3, nullif($4::int, 0), nullif($5::int, 0))
-ON CONFLICT (pattern) DO UPDATE SET ordered = excluded.ordered, fair = excluded.fair, at_once = excluded.at_once, per_second = excluded.per_second`
+INSERT INTO jetbox.subject (pattern, ordered, fair, at_once, per_second, per_second_per_key) VALUES ($1, $2, $3, nullif($4::int, 0), nullif($5::int, 0), nullif($6::int, 0))
+ON CONFLICT (pattern) DO UPDATE SET ordered = excluded.ordered, fair = excluded.fair, at_once = excluded.at_once, per_second = excluded.per_second,
+	per_second_per_key = excluded.per_second_per_key`
 
 // commandLine returns the arguments of the jetbox command for an operator's event.
 func (p *performance) commandLine(e event) ([]string, error) {
@@ -223,7 +227,7 @@ func (p *performance) answer(ctx context.Context, failure bool) error {
 	return nil
 }
 
-// writeFile writes the configuration for the next processes. Every handler has the same next steps.
+// writeFile writes the configuration for the next processes. All handlers with next steps have the same ones.
 func (p *performance) writeFile(ctx context.Context) error {
 	c := config{sections: p.config.sections}
 	var queues []string
@@ -235,7 +239,7 @@ func (p *performance) writeFile(ctx context.Context) error {
 		if h.queue = strings.TrimPrefix(queue, "default"); h.queue != "" && !slices.Contains(queues, h.queue+": {}") {
 			queues = append(queues, h.queue+": {}")
 		}
-		if !slices.Contains(stepSubjects, h.subject) {
+		if !slices.Contains(stepSubjects, h.subject) && fullSubject(h.subject) != backlogSubject {
 			h.settings = fmt.Sprintf("then: %s, on_declined: %s, on_dead: %s", thenSubject, onDeclinedSubject, onDeadSubject)
 		}
 		c.handlers = append(c.handlers, h)

@@ -19,7 +19,7 @@ func runsWhenItMay(h *history, report reporter) {
 		for t := j.due; j.unfinishedAt(t + stallLimit); t += time.Second {
 			if w := (span{t, t + stallLimit}); stalled(h, j, w) {
 				what := "a job that may run does not start"
-				if slices.ContainsFunc(h.lives, func(l life) bool { return saturated(h, l, w) }) {
+				if slices.ContainsFunc(h.lives, func(l life) bool { return saturated(h, l, j, w) }) {
 					what = "a job waits for a saturated process while another one is idle"
 				}
 				report(what, j, w)
@@ -99,14 +99,14 @@ func waitsForItsRule(h *history, j *job, w span) bool {
 	for _, p := range h.periods(setRule, setRule) {
 		if r := p.rule; p.filter.selects(j) && p.possibly.widened(0, 2*time.Second).overlaps(w) {
 			for _, o := range h.jobs {
-				if o == j || o.subject != j.subject || o.sent > w.to || !o.mayBeUnfinishedAt(w.from) && !o.ranDuring(w) {
+				if o == j || o.subject != j.subject || o.sent > w.to || !o.mayBeUnfinishedAt(w.from) && !o.ranDuring(w) || hasExpiredUnstarted(h, o, w) {
 					continue
 				}
 				death, died := o.sighted(dead)
 				started, sameKey := o.ranDuring(w) || o.failsUnseen(), o.key == j.key
 				// A job keeps its concurrency slot while it waits for a retry or for its answer.
 				holds := started || (!died || death.at > w.from) && o.ranDuring(span{0, w.to})
-				if r.perSecond > 0 && started || (r.atOnce > 0 || r.fair && sameKey) && holds || r.ordered && sameKey && (o.sent <= j.due || holds || died) {
+				if (r.perSecond > 0 || r.perSecondPerKey > 0 && sameKey) && started || (r.atOnce > 0 || r.fair && sameKey) && holds || r.ordered && sameKey && (o.sent <= j.due || holds || died) {
 					return true
 				}
 			}
@@ -144,20 +144,21 @@ func isBehindBacklog(h *history, j *job, w span) bool {
 func hasWorker(h *history, j *job, w span) bool {
 	live := where(h.lives, func(l life) bool { return l.overlaps(w) })
 	able := where(live, func(l life) bool { _, ok := l.queues[j.subject]; return ok && l.covers(w) })
-	idle := where(able, func(l life) bool { return !saturated(h, l, w) })
+	idle := where(able, func(l life) bool { return !saturated(h, l, j, w) })
 	if j.subject == importedSubject && slices.ContainsFunc(live, func(l life) bool { return l.queues == nil }) {
 		return false // a leader without the file does not know the subscription
 	}
 	// An idle process must take over calls from a saturated one, if both have the same configuration.
 	same := !slices.ContainsFunc(live, func(l life) bool { return len(l.queues) > 0 && len(able) > 0 && !maps.Equal(l.queues, able[0].queues) })
-	return len(idle) > 0 && (same && j.handler.via != viaSQL || !slices.ContainsFunc(live, func(l life) bool { return saturated(h, l, w) }))
+	return len(idle) > 0 && (same && j.handler.via != viaSQL || !slices.ContainsFunc(live, func(l life) bool { return saturated(h, l, j, w) }))
 }
 
-// saturated reports whether a process made as many concurrent calls as it can at some time during w.
-func saturated(h *history, l life, w span) bool {
+// saturated reports whether a process made as many concurrent calls as it can at some time during w. The backlog has a queue of its
+// own, so its calls count only if j belongs to it.
+func saturated(h *history, l life, j *job, w span) bool {
 	var runs []run
-	for _, j := range h.jobs {
-		runs = append(runs, where(j.runs, func(r run) bool { return r.process == l.name && r.overlaps(w) })...)
+	for _, o := range where(h.jobs, func(o *job) bool { return (o.subject == backlogSubject) == (j.subject == backlogSubject) }) {
+		runs = append(runs, where(o.runs, func(r run) bool { return r.process == l.name && r.overlaps(w) })...)
 	}
 	// On a slow machine, short calls may never all be visible at once.
 	return len(runs) >= 2*capacity || slices.ContainsFunc(runs, func(r run) bool {

@@ -185,7 +185,7 @@ func (p *performance) complete(ctx context.Context) (*history, error) {
 				c.outcome = declined
 			}
 			r := run{call: c, span: span{p.clock.at(c.began), p.clock.at(cmp.Or(c.ended, time.Now()))}}
-			r.lag = 2*slack - (r.from - p.clock.at(c.began.Add(-2*slack)))
+			r.lag = p.clock.lagBefore(c.began)
 			j.runs = append(j.runs, r)
 		}
 	}
@@ -200,6 +200,9 @@ func (p *performance) complete(ctx context.Context) (*history, error) {
 		p.byID[id].answers = append(p.byID[id].answers, answer{p.clock.at(at), failure})
 		return nil
 	})
+	for _, j := range where(p.jobs, func(j *job) bool { return !j.expiresAt().IsZero() && j.expiresAt().Before(time.Now()) }) {
+		j.expires = max(p.clock.at(j.expiresAt()), 1)
+	}
 	for _, s := range p.clock.freezes() {
 		p.events = append(p.events, event{span: s, verb: freeze})
 	}

@@ -30,7 +30,7 @@ type reporter func(what string, j *job, details ...any)
 // specification lists the rules. README.md states them in prose.
 var specification = []func(*history, reporter){
 	endsOnceAndFinally, failsOnlyThroughItsHandler, neverRunsTwice, staysCancelledOrPaused,
-	obeysOrderAndLimits, runsWhenItMay, viewsAgree, statusReportsStuckJobs, sparesTheApplication,
+	obeysOrderAndLimits, runsWhenItMay, viewsAgree, statusReportsStuckJobs, sparesTheApplication, keepsItsLeader,
 }
 
 // check returns one violation of each kind that the history has.
@@ -65,6 +65,9 @@ func endsOnceAndFinally(h *history, report reporter) {
 			if slices.ContainsFunc(runs, func(r run) bool { return !r.corrected }) || runs[0].cursor != "" && !h.happened(span{j.sent, runs[0].from}, nil, kill) {
 				report("a corrected job runs with its old payload or cursor", j)
 			}
+		}
+		if s, died := j.sighted(dead); died && j.expires != 0 && s.changed > j.expires+slack {
+			report("an expired job becomes a dead letter", j, s.reason)
 		}
 		if what := wrongEnding(h, j); what != "" {
 			report(what, j)
@@ -134,8 +137,8 @@ const (
 
 // wrongNextStep compares the next steps that ran with the job's ending.
 func wrongNextStep(h *history, j *job) string {
-	if j.members != nil || slices.ContainsFunc(h.twins(j), func(o *job) bool { return o.messages.longest > 0 }) {
-		return "" // a batch's final job has no steps, and a debounced job passes on the name of another job
+	if j.members != nil || j.subject == backlogSubject || slices.ContainsFunc(h.twins(j), func(o *job) bool { return o.messages.longest > 0 }) {
+		return "" // a batch's final job and the backlog have no steps, and a debounced job passes on the name of another job
 	}
 	_, died := j.sighted(dead)
 	wasDeclined := (j.handler.does == declines || j.count(declined) > 0) && len(j.answers) == 0

@@ -18,13 +18,14 @@ type instruction string
 type verb string
 
 const (
-	useNATS     verb = "use-external-nats"
-	declare     verb = "handler" // part of the first configuration, wherever it appears
-	sendJobs    verb = "send"
-	waitAWhile  verb = "wait"
-	takeLook    verb = "look"
-	setEndpoint verb = "endpoint"
-	answerJobs  verb = "answer"
+	useNATS      verb = "use-external-nats"
+	shrinkQueues verb = "use-tiny-queues" // the embedded NATS holds only four jobs of a queue, wherever this appears
+	declare      verb = "handler"         // part of the first configuration, wherever it appears
+	sendJobs     verb = "send"
+	waitAWhile   verb = "wait"
+	takeLook     verb = "look"
+	setEndpoint  verb = "endpoint"
+	answerJobs   verb = "answer"
 
 	cancelInTransaction verb = "cancel-in-transaction" // the script continues while the transaction is open
 
@@ -44,11 +45,12 @@ const (
 	startProcess verb = "start"
 	stopProcess  verb = "stop"
 
-	kill            verb = "kill"
-	restartPostgres verb = "restart-postgres"
-	purge           verb = "purge-stream"
-	passDays        verb = "days-pass"
-	freeze          verb = "freeze" // not an instruction: the clock reports it
+	kill             verb = "kill"
+	restartPostgres  verb = "restart-postgres"
+	purge            verb = "purge-stream"
+	passDays         verb = "days-pass"
+	stallMaintenance verb = "stall-maintenance" // the script continues while the task is stuck
+	freeze           verb = "freeze"            // not an instruction: the clock reports it
 )
 
 // instruct builds an instruction from a verb and pairs of names and values. It leaves out zero values.

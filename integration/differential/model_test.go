@@ -62,6 +62,11 @@ var modelScripts = map[string]string{
 	"jobs that expire": "handler subject=a via=http; handler subject=b via=sql; rule subject=a ordered=true; wait seconds=3; " +
 		"endpoint subject=a is=postponed; send name=g1 subject=a count=3 keys=x expires=3s; send name=g2 subject=a count=2 keys=x; " +
 		"pause subject=b; send name=g3 subject=b count=20 batch=true expires=1s; wait seconds=2; endpoint subject=a; wait seconds=3; resume subject=b",
+	"a backlog that drains quietly":   "use-tiny-queues; start; " + quietBacklog.String(),
+	"due jobs beside a backlog":       "use-tiny-queues; " + dueBesideBacklog.String(),
+	"expired jobs under a rate limit": expiredBacklog.String(),
+	"a last attempt that outlasts the expiry time": "handler subject=a via=http takes=6s; endpoint subject=a is=rejected; wait seconds=2; " +
+		"send name=g1 subject=a count=2 expires=3s; wait seconds=7",
 	"unique jobs without a handler": "handler subject=a via=http; configure subject=a queue=none; start; stop; " +
 		"send name=g1 subject=a count=1 unique=true; wait seconds=3; send name=g2 subject=a count=1 unique=true; wait seconds=3; " +
 		"configure subject=a queue=default; start; stop",
@@ -261,6 +266,9 @@ func newPerformance(t *testing.T, binary, dir string, s script) *performance {
 			p.variables = append(p.variables, "NATS_URL="+url)
 		}
 	}
+	if len(s.with(shrinkQueues)) > 0 {
+		p.variables = append(p.variables, "PGOPTIONS=-c jetbox.test_queue_bound=4")
+	}
 	return p
 }
 
@@ -287,7 +295,7 @@ func (p *performance) install(ctx context.Context, s script) error {
 			return err
 		}
 	}
-	if err := errors.Join(p.writeFile(ctx), install(ctx, p.installation)); err != nil || p.external() {
+	if err := errors.Join(p.writeFile(ctx), install(ctx, p.installation), p.exec(ctx, observeRelaySQL)); err != nil || p.external() {
 		return err
 	}
 	// Until jetbox up has served the database, commands would look for NATS at its default address.

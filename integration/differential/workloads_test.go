@@ -46,6 +46,7 @@ type rule struct {
 	subject           string // see fullSubject
 	ordered, fair     bool
 	atOnce, perSecond int
+	perSecondPerKey   int // only for the model test
 }
 
 func (r rule) yaml() string {
