@@ -205,7 +205,7 @@ func fillTemplate(ctx context.Context, cfg *pgx.ConnConfig) error {
 		return err
 	}
 	// Pretend that the database is old, so that the inbox may have forgotten the old IDs that tests make up.
-	return execute(ctx, cfg, `UPDATE jetbox.inbox_retention SET first_week = '2001-01-01'`)
+	return execute(ctx, cfg, `UPDATE jetbox.inbox_retention SET first_week = '1970-01-01'`)
 }
 
 func (db *database) make(ctx context.Context, name, template string) error {
