@@ -46,6 +46,8 @@ CREATE FUNCTION at_commit() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN EXECUTE N
 CREATE CONSTRAINT TRIGGER at_commit AFTER INSERT ON at_commit INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION at_commit();
 CREATE TABLE cancelled (id uuid)`
 
+const enqueueOnceSQL = `SELECT jetbox.enqueue_many(json_build_array(json_build_object('subject', $1::text, 'payload_text', $2::text, 'once_key', $3::text)))::text`
+
 // carelessClaims returns the check for an application. lacks may name "direct", "background" if transactions belong to
 // a thread, "nested savepoints", and "real rollbacks" if a handler's rollback only returns to a savepoint.
 func carelessClaims(lacks ...string) claims {
@@ -58,6 +60,7 @@ func carelessClaims(lacks ...string) claims {
 type wave struct {
 	jobs    []*carelessJob
 	crashes bool
+	quiet   bool // nothing else is written before the crash, so Postgres forgets the job's transaction ID
 }
 
 func (d *deployment) survivesCarelessHandlers(lacks []string) {
@@ -85,8 +88,8 @@ func (d *deployment) survivesCarelessHandlers(lacks []string) {
 		}
 		waves = append(waves, d.runWave(worker, w, calm))
 		if seed%2 == 0 {
-			crash := &wave{crashes: true, jobs: []*carelessJob{w.crashingJob(kinds[w.IntN(len(kinds))])}}
-			for range w.IntN(3) {
+			crash := &wave{crashes: true, quiet: seed%4 == 2, jobs: []*carelessJob{w.crashingJob(kinds[w.IntN(len(kinds))])}}
+			for n := w.IntN(3); n > 0 && !crash.quiet; n-- {
 				crash.jobs = append(crash.jobs, w.carelessJob(kinds[w.IntN(len(kinds))], true))
 			}
 			waves = append(waves, d.runWave(worker, w, crash))
@@ -111,6 +114,14 @@ func (d *deployment) runWave(worker *process.Process, w *scriptWriter, v *wave) 
 			d.t.Log("unfinished:", job)
 		}
 	}()
+	if v.quiet {
+		d.exec(enqueueOnceSQL, d.app.prefix+jobs[0].kind, jobs[0].payload(d), jobs[0].label)
+		testenv.Eventually(d.t, "the crash", func() bool {
+			var crashed bool // the pool may have replaced its connection without an error
+			err := d.db.QueryRow(d.t.Context(), `SELECT $1 IN (SELECT pg_ls_dir('.'))`, fmt.Sprint("crash-", w.seed)).Scan(&crashed)
+			return err != nil || crashed
+		})
+	}
 	var failure error
 	testenv.Within(d.t, time.Minute, fmt.Sprint("the jobs of seed ", w.seed), func() bool {
 		if hasEnded(worker) {
@@ -139,9 +150,8 @@ func (d *deployment) runWave(worker *process.Process, w *scriptWriter, v *wave) 
 // advance enqueues or cancels the jobs for which that is due, and returns the unfinished jobs. It can be repeated after a crash.
 func (d *deployment) advance(jobs []*carelessJob) ([]*carelessJob, error) {
 	const (
-		enqueueSQL = `SELECT jetbox.enqueue_many(json_build_array(json_build_object('subject', $1::text, 'payload_text', $2::text, 'once_key', $3::text)))::text`
-		cancelSQL  = `INSERT INTO cancelled SELECT $1 WHERE CASE WHEN EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND (classid, objid) = (0, $2)) THEN jetbox.cancel($1) END`
-		endedSQL   = `SELECT message_id::text FROM jetbox.inbox WHERE message_id = ANY ($1) UNION SELECT message_id::text FROM jetbox.dead_letter WHERE message_id = ANY ($1)`
+		cancelSQL = `INSERT INTO cancelled SELECT $1 WHERE CASE WHEN EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND (classid, objid) = (0, $2)) THEN jetbox.cancel($1) END`
+		endedSQL  = `SELECT message_id::text FROM jetbox.inbox WHERE message_id = ANY ($1) UNION SELECT message_id::text FROM jetbox.dead_letter WHERE message_id = ANY ($1)`
 		// This takes a transaction ID, so that the IDs that a crash has lost are soon used again.
 		retrySQL = `SELECT pg_current_xact_id(), ARRAY (SELECT jetbox.send_again(message_id) FROM jetbox.failed_attempt WHERE retry_at > now() + '2s' AND message_id = ANY ($1))`
 	)
@@ -149,7 +159,7 @@ func (d *deployment) advance(jobs []*carelessJob) ([]*carelessJob, error) {
 	for _, job := range jobs {
 		var err error
 		if job.id == "" {
-			err = d.db.QueryRow(ctx, enqueueSQL, d.app.prefix+job.kind, job.payload(d), job.label).Scan(&job.id)
+			err = d.db.QueryRow(ctx, enqueueOnceSQL, d.app.prefix+job.kind, job.payload(d), job.label).Scan(&job.id)
 		} else if job.cancelAt != 0 {
 			_, err = d.db.Exec(ctx, cancelSQL, job.id, job.cancelAt)
 		}
