@@ -5,7 +5,7 @@ import type { Middleware } from './middleware.js'
 import { JetboxError } from './outcomes.js'
 import { enqueueSQL, expiryOf, finishedBatch, toJSON } from './producer.js'
 import { nameOf, toDate } from './status.js'
-import { resume, type Start, startSQL } from './transaction.js'
+import { resume, type Start, startJobSQL } from './transaction.js'
 import type { Definition, JobContext } from './types.js'
 
 /** A job that the current transaction has enqueued. */
@@ -126,7 +126,7 @@ export class TestRunner<Tx extends Db, Db> {
       progress: () => {},
       saveCursor: checkCursor,
     }
-    const [start] = await this.database.query(tx, startSQL, [])
+    const [start] = await this.database.query(tx, startJobSQL(id), [])
     const { declined, json } = await call(
       job,
       payload,
@@ -134,6 +134,7 @@ export class TestRunner<Tx extends Db, Db> {
       this.middleware,
     )
     await resume(this.database, tx, start as Start)
+    await this.database.query(tx, startJobSQL(''), []) // the job has returned, so its name is cleared
 
     const next = declined ? job.options.onDeclined : job.options.next
     if (!next) return

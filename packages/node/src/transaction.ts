@@ -46,6 +46,10 @@ const [alreadyEnded, otherTransaction, lockNotAvailable] = ['JB002', 'JB006', '5
 const inline = (sql: string, params: string[]): string =>
   sql.replace(/\$(\d)/g, (_, n) => `E'${params[n - 1]?.replace(/['\\]/g, '$&$&')}'`)
 
+/** Like startSQL, but also names the job that the transaction is running, which jetbox.cancel then spares. */
+export const startJobSQL = (id: string): string =>
+  `${startSQL}, ${inline(`set_config('jetbox.message', $1, true) AS job`, [id])}`
+
 /** Throws the reason why one of jetbox's statements has failed after the handler. */
 function explain(error: unknown): never {
   const code = sqlState(error)
@@ -91,7 +95,7 @@ export class JobTransaction<Tx> {
         signal.addEventListener('abort', () => (this.start ? void this.interrupt(this.start) : reject(signal.reason)))
         commit(
           driver,
-          startSQL,
+          startJobSQL(this.setup.id),
           (tx, [row], finish, guard) => this.work(tx, row as Start, finish, guard),
           error => warn('the job has committed, but your database library then failed', error),
         ).then(resolve, reject)

@@ -202,6 +202,7 @@ test('in a worker', async t => {
     user.enterWith('ada')
     return previous ?? 'nobody'
   })
+  jobs.transactional('itself', (_, { tx, id }) => jobs.cancel(tx, id))
   work(t, jobs)
   async function outcome(name: string, payload = {}): Promise<JobStatus> {
     const { rows } = await pool.query('SELECT jetbox.enqueue($1::text, $2::json) AS id', [`jobs.${name}`, payload])
@@ -227,6 +228,9 @@ test('in a worker', async t => {
     assert.match(error, /chargeCard/)
     assert.match(object, /properties \{config\}/)
     assert.doesNotMatch(error + object, /made-up-key/)
+  })
+  await t.test('a transactional job cannot cancel itself', async () => {
+    assert.equal((await outcome('itself')).result, false)
   })
   await t.test('a job does not inherit the context of the previous job', async () => {
     assert.deepEqual([(await outcome('login')).result, (await outcome('login')).result], ['nobody', 'nobody'])
