@@ -81,7 +81,7 @@ func (p *performance) readVacancies(ctx context.Context) error {
 // keepsItsLeader checks rule 10. A lease that has lapsed counts as a change, because any standby could have taken it.
 func keepsItsLeader(h *history, report reporter) {
 	for _, v := range h.vacancies {
-		before := span{v.at - stallLimit, v.at + slack}
+		before := span{v.at - stallLimit, v.at}
 		isSettled := slices.ContainsFunc(h.lives, func(l life) bool { return l.from < before.from && l.to > v.at })
 		if isSettled && v.lag < slack && !h.crashed(before) && !h.happened(before, nil, stopProcess, passDays, pauseRelay, resumeRelay) {
 			report("the leader loses its lease without a fault", nil, "at", v.at)
