@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/process"
 )
 
 // pack builds the packages around binary, and returns the directory that has them.
@@ -47,11 +48,8 @@ func TestPackages_RunTheirExamplesWhenInstalledIntoEmptyProjects(t *testing.T) {
 	}
 	followInPython := func(t *testing.T, blocks [][]string, interpreter, tasks string) {
 		t.Parallel()
-		d, venv := newProject(t), t.TempDir()
-		mustExecute(t, d.dir, nil, interpreter, "-m", "venv", "--without-pip", "--system-site-packages", venv) // the system packages include pip and the frameworks
-		d.env = append(d.env, "PATH="+venv+"/bin:"+os.Getenv("PATH"), "JETBOX_CLONE="+filepath.Dir(dist))
-		offline := "python -m pip install --no-index --find-links " + dist + "/pypi"
-		d.follow(blocks, strings.NewReplacer("pip install", offline, "[binary]", "", "django.tasks", tasks).Replace)
+		d, adapt := newPythonProject(t, dist, interpreter)
+		d.follow(blocks, func(code string) string { return strings.ReplaceAll(adapt(code), "django.tasks", tasks) })
 	}
 	for _, heading := range []string{"Django", "SQLAlchemy and psycopg"} {
 		for name, blocks := range quickStarts(t, "python", heading) {
@@ -61,6 +59,13 @@ func TestPackages_RunTheirExamplesWhenInstalledIntoEmptyProjects(t *testing.T) {
 	t.Run("Django 5.2", func(t *testing.T) {
 		followInPython(t, quickStarts(t, "python", "Django")["README.md"], ltsPython(t), "django_tasks")
 	})
+	for _, heading := range []string{"FastAPI", "Flask"} {
+		t.Run(heading, func(t *testing.T) {
+			t.Parallel()
+			d, adapt := newPythonProject(t, dist, python)
+			d.followsTheRecipe(codeBlocks(t, "../packages/python/RECIPES.md", heading), adapt)
+		})
+	}
 	t.Run("examples/drizzle", func(t *testing.T) {
 		t.Parallel()
 		d, port := newProject(t), testenv.FreePort(t)
@@ -94,6 +99,16 @@ func newProject(t *testing.T) *deployment {
 	return d
 }
 
+// newPythonProject returns a project with a virtual environment, and a function that makes the manual's commands work offline.
+func newPythonProject(t *testing.T, dist, interpreter string) (d *deployment, adapt func(code string) string) {
+	t.Helper()
+	d, venv := newProject(t), t.TempDir()
+	mustExecute(t, d.dir, nil, interpreter, "-m", "venv", "--without-pip", "--system-site-packages", venv) // the system packages include pip and the frameworks
+	d.env = append(d.env, "PATH="+venv+"/bin:"+os.Getenv("PATH"), "JETBOX_CLONE="+filepath.Dir(dist))
+	offline := "python -m pip install --no-index --find-links " + dist + "/pypi"
+	return d, strings.NewReplacer("pip install", offline, "[binary]", "").Replace
+}
+
 func (d *deployment) shell(script string) {
 	d.t.Helper()
 	mustExecute(d.t, d.dir, d.env, "sh", "-ec", script)
@@ -112,16 +127,7 @@ func quickStarts(t *testing.T, language, heading string) map[string][][]string {
 	}
 	starts, seen := map[string][][]string{}, map[string]bool{}
 	for _, page := range append([]string{"../packages/" + language + "/README.md"}, released...) {
-		readme, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
-		}
-		_, section, _ := strings.Cut(string(readme), "\n## "+heading+"\n")
-		section, _, _ = strings.Cut(section, "\n## ")
-		blocks := codeBlock.FindAllStringSubmatch(section, -1)
-		if len(blocks) < 2 {
-			t.Fatalf("the section %q of %s has %d blocks of code", heading, page, len(blocks))
-		}
+		blocks := codeBlocks(t, page, heading)
 		if code := fmt.Sprint(blocks); !seen[code] {
 			seen[code], starts[filepath.Base(page)] = true, blocks
 		}
@@ -129,19 +135,71 @@ func quickStarts(t *testing.T, language, heading string) map[string][][]string {
 	return starts
 }
 
-// follow carries out the code blocks of a quick start. The last block starts a worker, which must send a receipt.
-func (d *deployment) follow(blocks [][]string, adapt func(code string) string) {
+// codeBlocks returns the matches of codeBlock under a heading of a page.
+func codeBlocks(t *testing.T, page, heading string) [][]string {
+	t.Helper()
+	text, err := os.ReadFile(page)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, section, _ := strings.Cut(string(text), "\n## "+heading+"\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	blocks := codeBlock.FindAllStringSubmatch(section, -1)
+	if len(blocks) < 2 {
+		t.Fatalf("the section %q of %s has %d blocks of code", heading, page, len(blocks))
+	}
+	return blocks
+}
+
+// carryOut runs each block of commands, and appends each other block to the file that it names.
+func (d *deployment) carryOut(blocks [][]string, adapt func(code string) string) {
 	d.t.Helper()
-	for _, block := range blocks[:len(blocks)-1] {
+	for _, block := range blocks {
 		if language, file, code := block[1], block[2], adapt(block[3]); language == "sh" {
 			d.shell(code)
 		} else {
 			mustExecute(d.t, d.dir, nil, "sh", "-c", `printf '\n%s' "$1" >>"$2"`, "-", code, file)
 		}
 	}
+}
+
+const receipt = "sending a receipt to ada@example.com"
+
+// follow carries out the code blocks of a quick start. The last block starts a worker, which must send a receipt.
+func (d *deployment) follow(blocks [][]string, adapt func(code string) string) {
+	d.t.Helper()
+	d.carryOut(blocks[:len(blocks)-1], adapt)
 	worker := (&shop{lab: d.lab, dir: d.dir, env: append(os.Environ(), d.env...)}).run("worker", "sh", "-c", `cd "$1" && exec `+blocks[len(blocks)-1][3], "-", d.dir)
-	testenv.Eventually(d.t, "the receipt", func() bool { return d.logged(worker, "sending a receipt to ada@example.com") == 1 })
+	testenv.Eventually(d.t, "the receipt", func() bool { return d.logged(worker, receipt) == 1 })
 	d.await("2", `SELECT count(*) FROM jetbox.inbox WHERE subject <> ''`)
+}
+
+// followsTheRecipe carries out a recipe whose last two blocks start a worker and place an order. The worker must send a receipt,
+// and exit with an error message when its daemon is killed.
+func (d *deployment) followsTheRecipe(blocks [][]string, adapt func(code string) string) {
+	d.t.Helper()
+	port, last := fmt.Sprint(testenv.FreePort(d.t)), len(blocks)-1
+	onPort := func(code string) string { return strings.ReplaceAll(adapt(code), "8000", port) }
+	d.carryOut(blocks[:last-1], onPort)
+	worker := &process.Process{
+		Name: "worker", Executable: "sh", Args: []string{"-c", `cd "$1" && exec ` + onPort(blocks[last-1][3]), "-", d.dir},
+		Env: append(os.Environ(), d.env...), Log: filepath.Join(d.dir, "worker.log"),
+	}
+	d.t.Cleanup(func() {
+		if err := worker.Stop(); d.t.Failed() { // it has exited with an error, unless the test has failed before that
+			d.t.Log(err, worker.Tail())
+		}
+	})
+	d.launch(worker)
+	d.carryOut(blocks[last:], onPort)
+	testenv.Eventually(d.t, "the receipt", func() bool { return d.logged(worker, receipt) == 1 })
+	d.await("1", `SELECT sum(paid) FROM orders`)
+
+	d.shell(fmt.Sprintf(`kill -9 $(cat /proc/%d/task/*/children)`, worker.PID()))
+	testenv.Eventually(d.t, "the worker to exit with its daemon", func() bool { return hasEnded(worker) })
+	if d.logged(worker, "the jetbox process exited") == 0 {
+		d.t.Error("the log does not say that the daemon has died")
+	}
 }
 
 func TestPackages_HaveABinaryForEveryPlatform(t *testing.T) {

@@ -21,7 +21,7 @@ var python = cmp.Or(os.Getenv("TEST_PYTHON"), "python3")
 
 func needPython(t *testing.T) {
 	t.Helper()
-	const imports = "import asyncpg, django.tasks, greenlet, opentelemetry.sdk, psycopg_pool, pydantic, sentry_sdk; from sqlalchemy.orm import mapped_column" // old versions lack these
+	const imports = "import asyncpg, django.tasks, fastapi, flask_sqlalchemy, greenlet, opentelemetry.sdk, psycopg_pool, pydantic, sentry_sdk; from sqlalchemy.orm import mapped_column" // old versions lack these
 	if os.Getenv("TEST_PYTHON") == "" && exec.CommandContext(t.Context(), python, "-c", imports).Run() != nil {
 		t.Skip("set TEST_PYTHON to an interpreter that has the packages in packages/python/environment.yml")
 	}

@@ -246,6 +246,18 @@ func TestStdio_RefusesSettingsThatCannotWork(t *testing.T) {
 	}
 }
 
+func TestStdio_OnlyValidatesTheSettingsOfACheck(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	l := newBareLab(t)
+	for variable, want := range map[string]int{"A=1": 0, "JETBOX_QUEUES=missing": 2} {
+		p := startParent(l, `{"check": true,`+hello[1:], variable, "DATABASE_URL=postgres://"+testenv.UnreachableAddress(t))
+		if err := p.cmd.Wait(); p.cmd.ProcessState.ExitCode() != want {
+			t.Errorf("with %s: got %v, want the exit code %d\n%s", variable, err, want, &p.stderr)
+		}
+	}
+}
+
 func TestStdio_SendsASnoozedJobToTheBackOfItsQueue(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

@@ -49,6 +49,12 @@ func (c upCommand) Run(ctx context.Context, w console) error {
 
 // runWith checks the settings, and runs until ctx is done.
 func (c upCommand) runWith(ctx context.Context, w console, s *settings) error {
+	own := c.check(s)
+	return errors.Join(c.runAll(ctx, w, s, &own), own.close())
+}
+
+// check notes the mistakes in the settings, and returns the servers to use. It connects to nothing.
+func (c upCommand) check(s *settings) servers {
 	own := servers{dir: dataDir(c.DataDir, s.env), nats: s.nats.Redacted(), member: fleet.Config{
 		Owner: s.relay.Owner, Logger: s.log, Advertise: s.env.or(c.Advertise, "JETBOX_ADVERTISE"),
 	}}
@@ -64,7 +70,7 @@ func (c upCommand) runWith(ctx context.Context, w console, s *settings) error {
 	s.checkWorker()
 	s.checkPool(own.db)
 	s.checkAPI(c.apiFlags)
-	return errors.Join(c.runAll(ctx, w, s, &own), own.close())
+	return own
 }
 
 // runAll starts the servers, migrates, and runs relay, worker and jobs API until ctx is done.

@@ -80,6 +80,11 @@ func (c upCommand) runForParent(ctx context.Context, w console) (err error) {
 	s := c.readFlags(w)
 	s.pipe, s.anyPort, s.environ = pipe, anyPort, inherited // commands may need the variables that jetbox ignores
 	s.use(c.daemonFlags, file)
+	if hello.Check {
+		defer s.close()
+		c.check(s)
+		return found(s.mistakes...)
+	}
 	for _, problem := range ignored {
 		s.log.LogAttrs(ctx, slog.LevelWarn, "an inherited variable is not valid for jetbox, so its default is used", slog.String("problem", problem))
 	}

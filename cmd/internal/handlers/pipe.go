@@ -88,6 +88,7 @@ type Hello struct {
 	Database  string          `json:"database"`  // identifies the database that the parent's handlers use; may be empty
 	Variables []string        `json:"variables"` // the environment variables that were set for jetbox, rather than inherited
 	Capacity  *int            `json:"capacity"`  // how many jobs the parent can run at once in all queues together; nil is unlimited
+	Check     bool            `json:"check"`     // only validate the settings
 }
 
 // OpenPipe reads the parent's first line.

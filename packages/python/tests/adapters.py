@@ -67,6 +67,8 @@ def create(name: str, size: int = 10) -> Any:
     pool = {"pool_size": size, "max_overflow": 0}
     if name == "sqlalchemy":
         return SQLAlchemy(create_engine(engine_url(), **pool))
+    if name == "psycopg2":
+        return SQLAlchemy(create_engine(engine_url("psycopg2"), **pool))
     if name == "async-sqlalchemy":
         return AsyncSQLAlchemy(create_async_engine(engine_url(), **pool))
     return AsyncSQLAlchemy(async_sessionmaker(create_async_engine(engine_url("asyncpg"), **pool)))

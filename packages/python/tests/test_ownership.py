@@ -110,7 +110,7 @@ class ConnectionTests(unittest.TestCase):
 
 class OutcomeTests(unittest.IsolatedAsyncioTestCase):
     async def test_a_lost_commit_says_that_its_outcome_is_unknown(self) -> None:
-        for name in ("psycopg", "async-psycopg", "sqlalchemy", "async-sqlalchemy", "asyncpg"):
+        for name in ("psycopg", "async-psycopg", "sqlalchemy", "psycopg2", "async-sqlalchemy", "asyncpg"):
             db = adapters.create(name, size=1)
             with self.subTest(name), self.assertRaisesRegex((psycopg.Error, DBAPIError), "unknown whether"):
                 async with AsyncExitStack() as stack:

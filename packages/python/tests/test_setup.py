@@ -13,7 +13,7 @@ from sqlalchemy import StaticPool, create_engine, event
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from jetbox import Jetbox, JetboxError, Job
-from jetbox._config import configure, divide
+from jetbox._config import configure, divide, warn_about_unused
 from jetbox.psycopg import Psycopg
 from jetbox.sqlalchemy import AsyncSQLAlchemy, SQLAlchemy
 
@@ -90,7 +90,7 @@ class StartupTests(unittest.TestCase):
         jobs: Jetbox[Any] = Jetbox(adapters.create("psycopg"))
         jobs.transactional("report", time_zone="Europe/Berlin")(handler)
         with self.assertLogs("jetbox", "WARNING") as logs:
-            configure(jobs._handlers.jobs.values(), divide({"default"}, set(), {"blk": 2}, 10, 0), {}, {})
+            warn_about_unused(jobs._handlers.jobs.values(), {"blk": 2})
         self.assertRegex("\n".join(logs.output), "queue blk.*\n.*time_zone of the job report")
 
     def test_concurrency_is_divided_among_the_queues_that_run(self) -> None:

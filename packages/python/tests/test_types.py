@@ -3,19 +3,24 @@
 import logging
 import unittest
 from dataclasses import dataclass, field
-from datetime import date, datetime
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import IntEnum
 from typing import Any, Generic, Literal, TypeVar
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
+import pydantic
 from pydantic import BaseModel, Field, field_validator
 
 from jetbox._arguments import Parameters
 
 T = TypeVar("T")
 ID = uuid4()
+
+
+class DriverUUID(UUID):
+    """Like the class that asyncpg returns."""
 
 
 @dataclass(frozen=True)
@@ -120,6 +125,32 @@ class ArrivalTests(unittest.TestCase):
         for hint, value, expected in kept:
             with self.subTest(hint), self.assertNoLogs("jetbox"):
                 self.assertEqual(send(hint, value), expected)
+
+    def test_a_constrained_type_or_an_equal_value_causes_no_warning(self) -> None:
+        now = datetime.now(UTC)
+        values: list[tuple[Any, Any]] = [
+            (UUID, DriverUUID(str(ID))),
+            (list[UUID], [DriverUUID(str(ID))]),
+            (pydantic.UUID4, ID),
+            (pydantic.AwareDatetime, now),
+            (pydantic.NaiveDatetime | None, datetime.max),
+            (pydantic.FutureDatetime, now + timedelta(days=1)),
+            (list[pydantic.PastDate], [date.min]),
+            (pydantic.condecimal(gt=0), Decimal("0.10")),
+            (pydantic.PositiveInt, 1),
+            (pydantic.constr(min_length=1), "a"),
+        ]
+        for hint, value in values:
+            with self.subTest(hint), self.assertNoLogs("jetbox"):
+                self.assertEqual(send(hint, value), value)
+        self.assertRaisesRegex(TypeError, "timezone_aware", send, pydantic.AwareDatetime, datetime.max)
+
+    def test_a_future_time_may_have_passed_when_the_job_runs(self) -> None:
+        def handler(due: pydantic.FutureDate) -> None: ...
+
+        parameters = Parameters("remind", handler, 0, typed=True)
+        self.assertRaisesRegex(TypeError, "date_future", parameters.store, [date.min], {})
+        self.assertEqual(parameters.restore({"due": "0001-01-01"}, None), ([date.min], {}))
 
     def test_a_class_that_the_annotation_does_not_name_is_converted_with_a_warning(self) -> None:
         converted: list[tuple[Any, Any, Any]] = [

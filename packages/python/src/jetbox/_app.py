@@ -4,6 +4,7 @@ import asyncio
 import inspect
 import os
 import re
+import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
 from datetime import datetime
@@ -12,9 +13,10 @@ from typing import Any, Concatenate, Unpack
 from . import _child, _signals, _testing
 from ._arguments import Parameters
 from ._attempt import ErrorHook, Handlers, RunMiddleware
+from ._callbacks import application_loop, is_async_callback
 from ._client import Client
-from ._config import Concurrency, configure, divide
-from ._coroutines import complete, in_thread
+from ._config import Concurrency, configure, divide, warn_about_unused
+from ._coroutines import complete, in_thread, off_loop
 from ._daemon import Daemon, logger
 from ._database import Adapter, AsyncDatabase, Database, Tx, adapter, is_asynchronous
 from ._definition import Call, Definition
@@ -22,11 +24,11 @@ from ._enqueue import EnqueueMiddleware
 from ._job import Job, Rule
 from ._outcomes import JetboxError
 from ._processes import ProcessOptions
-from ._source import URL, Source, choose_source, variables
+from ._source import URL, Source, choose_source, first_source, variables
 from ._spawning import Origin
 from ._task import JobOptions, P, Task
 from ._testing import EnqueuedJob
-from ._worker import Worker
+from ._worker import Worker, check_configuration
 
 
 class Jetbox(Client[Tx]):
@@ -43,7 +45,7 @@ class Jetbox(Client[Tx]):
         around_enqueue: Middleware that takes the new jobs of a statement, and returns a context manager.
         around_run: Middleware that takes a job and its transaction or None, and returns a context manager.
         dashboard: The address of the dashboard, health checks and metrics. The default is a free port on 127.0.0.1.
-        on_error: Called with the exception of each failed attempt.
+        on_error: Called with the exception of each failed attempt. It may be asynchronous.
         config: Further settings, in the format of jetbox.yaml.
         env: Further environment variables for the daemon.
     """
@@ -132,23 +134,48 @@ class Jetbox(Client[Tx]):
         """Install or upgrade the schema. The worker also does this, if its database user is allowed to."""
         Daemon(["migrate", "up"], self._environment()).wait(lambda line: logger.info(line.decode().rstrip()))
 
+    async def amigrate(self) -> None:
+        """Like migrate, without blocking the event loop, on which an asynchronous password function then runs."""
+        loop = asyncio.get_running_loop()
+        adapter(self._db)._note_caller()
+
+        def migrate() -> None:
+            application_loop.set(loop)
+            self.migrate()
+
+        await off_loop(migrate)
+
     def run(self) -> None:
         """Run jobs until SIGINT, SIGTERM or stop, and then wait for those that are running.
 
         Raises JetboxError if the daemon cannot start or dies.
         """
-        asyncio.run(self.arun())
+        on_main_thread = threading.current_thread() is threading.main_thread()  # which prints an uncaught exception
+        asyncio.run(self._run(handle_signals=True) if on_main_thread else self.arun())
 
     async def arun(self, *, handle_signals: bool = True) -> None:
-        """Like run, on the current event loop. Cancelling it also shuts the worker down gracefully."""
+        """Like run, on the current event loop. Cancelling it also shuts the worker down gracefully.
+
+        It also logs its exception, because a server may not await its task until the server shuts down.
+        """
+        try:
+            await self._run(handle_signals=handle_signals)
+        except Exception as error:
+            logger.error(
+                "the worker has stopped, and runs no more jobs: %s", error, exc_info=not isinstance(error, JetboxError)
+            )
+            raise
+
+    async def _run(self, *, handle_signals: bool) -> None:
         if self._worker:
             raise JetboxError("the worker is already running: to run more jobs at once, set concurrency")
         if _child.is_child():
             raise JetboxError(_child.IMPORTABLE)
         loop, worker = asyncio.get_running_loop(), Worker(self._handlers)
+        adapter(self._db)._note_caller()
         self._worker = worker
         with _signals.handled(lambda: loop.call_soon_threadsafe(self.stop)) if handle_signals else nullcontext():
-            serving = asyncio.wrap_future(in_thread(lambda: self._serve(worker)))
+            serving = asyncio.wrap_future(in_thread(lambda: self._serve(worker, loop)))
             try:
                 await asyncio.shield(serving)
             except asyncio.CancelledError:
@@ -158,10 +185,23 @@ class Jetbox(Client[Tx]):
             finally:
                 self._worker = None
 
-    def _serve(self, worker: Worker) -> None:
-        jobs, source = self._handlers.jobs.values(), self._source()
+    def _divide(self, pool_size: int) -> tuple[dict[str, int], set[str]]:
+        """Return the concurrency of each queue, and the queues to which this worker is restricted, if any."""
         only = set((os.environ | self._env).get("JETBOX_QUEUES", "").replace(",", " ").split())
-        calls = divide({job.queue for job in jobs}, only, self._concurrency, self._db.pool_size(), self._processes)
+        queues = {job.queue for job in self._handlers.jobs.values()}
+        return divide(queues, only, self._concurrency, pool_size, self._processes), only
+
+    def _check(self) -> None:
+        """Raise JetboxError if an option would stop the worker. This does not use the database."""
+        calls, _ = self._divide(pool_size=10)  # any size gives a valid concurrency
+        check_configuration(configure(self._handlers.jobs.values(), calls, self._rules, self._config), self._env)
+
+    def _serve(self, worker: Worker, loop: asyncio.AbstractEventLoop) -> None:
+        application_loop.set(loop)
+        if not (source := first_source(self._source, worker.stopping)):
+            return
+        jobs, (calls, only) = self._handlers.jobs.values(), self._divide(self._db.pool_size())
+        warn_about_unused(jobs, self._concurrency)
         running = [job for job in jobs if job.queue in only or not only]
         transactions = sum(calls[queue] for queue in {job.queue for job in running if job.transactional})
         processes = None
@@ -169,6 +209,14 @@ class Jetbox(Client[Tx]):
             processes = ProcessOptions(self._processes, self._max_jobs, self._origin or _child.loader_for(self))
         elif self._max_jobs:
             logger.warning("max_jobs_per_process has no effect, because jobs run in threads: also set processes")
+        if any(map(is_async_callback, self._handlers.middleware)) and (
+            names := [j.name for j in running if not j.is_async]
+        ):
+            logger.warning(
+                "around_run has asynchronous middleware, but the job %s runs in a thread, so it fails if the "
+                "middleware awaits anything: use @contextmanager for the middleware",
+                min(names),
+            )
         if transactions:
             adapter(self._db)._check_setup()
         if not processes:

@@ -8,6 +8,7 @@ import inspect
 import json
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import cache
 from inspect import Parameter
 from typing import Any, TypedDict
@@ -18,6 +19,7 @@ from ._types import INSTALL, has_pydantic
 
 FORM_HEADER = "Content-Arguments"
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+_VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _UNNAMED = "*"
 
 Arguments = tuple[list[Any], dict[str, Any]]
@@ -53,6 +55,10 @@ def _signature(handler: Callable[..., object], leading: int, follow_wrapped: boo
     whole = signature(handler, follow_wrapped=follow_wrapped or not inspect.isroutine(handler))
     own = [p for i, p in enumerate(whole.parameters.values()) if i >= leading or p.kind not in _POSITIONAL]
     return whole.replace(parameters=own)
+
+
+def _has_field(model: object, name: str) -> bool:
+    return name in getattr(type(model), "__pydantic_fields__", getattr(model, "__dataclass_fields__", ()))
 
 
 class Parameters:
@@ -115,13 +121,35 @@ class Parameters:
         if not isinstance(payload, dict):
             first = next((p.name for p in self._all.values() if p.kind in _POSITIONAL), _UNNAMED)
             return [] if payload is None else [self._load(first, payload)], {}
-        bound, rest = self._declared.bind_partial(), {name: self._load(name, value) for name, value in payload.items()}
+        bound, rest = self._declared.bind_partial(), self._load_fields(payload)
         for name in self._all:
             if name == self._var_keyword:
                 bound.arguments[name] = rest
             elif name in rest:
                 bound.arguments[name] = rest.pop(name)
         return list(bound.args), bound.kwargs
+
+    def _load_fields(self, payload: dict[str, Any]) -> dict[str, Any]:
+        """Convert each field. If the only parameter is a model that no field supplies, it gets the whole payload."""
+        only = next(iter(self._all.values())) if len(self._all) == 1 else None
+        convert = self._converter(only.name) if only and only.kind not in _VARIADIC else None
+        if not (only and convert and convert.takes_model):
+            return {name: self._load(name, value) for name, value in payload.items()}
+        if only.name in payload:
+            try:
+                return {only.name: convert.load(payload[only.name])}
+            except TypeError:  # the model may have a field with the same name as the parameter
+                with suppress(TypeError):
+                    if _has_field(model := convert.load(payload), only.name):
+                        return {only.name: model}
+                raise
+        if only.default is Parameter.empty:
+            return {only.name: convert.load(payload)}
+        with suppress(TypeError):  # the payload is something else, so the parameter keeps its default
+            model = convert.load(payload)
+            if any(_has_field(model, name) for name in payload):
+                return {only.name: model}
+        return {}
 
     def _converter(self, field: str) -> Converter | None:
         name = field if field in self._all else self._var_keyword

@@ -12,7 +12,8 @@ from functools import cached_property
 from typing import Any
 
 from ._arguments import Arguments, split_headers
-from ._coroutines import Scope, enter
+from ._callbacks import limited
+from ._coroutines import Scope, enter, enter_middleware
 from ._daemon import logger
 from ._database import ABORTED, SQL, TAKEN_OVER, adapter, sqlstate, transaction
 from ._definition import Definition
@@ -21,7 +22,7 @@ from ._monitor import Monitor
 from ._outcomes import AlreadyEnded, Declined, Deferred, JetboxError, Permanent, Snooze
 
 ErrorHook = Callable[[BaseException, Job], object]
-RunMiddleware = Callable[[Job, Any], Scope]
+RunMiddleware = Callable[[Job, Any], Scope | Awaitable[Scope]]
 Send = Callable[[str], None]
 
 STARTED = '{"type":"started",'  # the prefix of the line that reports the start of a job
@@ -119,7 +120,7 @@ class Attempt:
             if self.definition.transactional:
                 await enter(stack, self._adapter._lent(tx))
             for middleware in self._handlers.middleware:
-                await enter(stack, middleware(self.job, tx))
+                await enter_middleware(stack, middleware(self.job, tx))
             try:
                 self.result = await self._resolve(self.definition.call(self, tx))
                 self.encoded = self.definition.encode(self.result)
@@ -169,7 +170,7 @@ class Attempt:
             if not self._committed:
                 raise  # if only the response to COMMIT was lost, the daemon finds the answer and ignores the failure
             logger.exception("the job %s has been committed, but an error followed", self.job.id)
-            self.report(error)
+            await self.report(error)
         finally:
             self._ended.set()
 
@@ -285,11 +286,20 @@ class Attempt:
             if self._discard:
                 await self._discard()
 
-    def report(self, error: BaseException) -> None:
-        """Pass error to on_error, if it is a failure."""
+    async def report(self, error: BaseException) -> None:
+        """Pass error to on_error, if it is a failure. In a thread without an event loop, this never suspends."""
+        if not (self._handlers.on_error and is_failure(error)):
+            return
         try:
-            if self._handlers.on_error and is_failure(error):
-                self._handlers.on_error(error, self.job)
+            async with AsyncExitStack() as stack:
+                await enter(stack, self._adapter._job_scope(self.in_test))
+                result = self._handlers.on_error(error, self.job)
+                if not inspect.isawaitable(result) or asyncio.isfuture(result):  # a task runs by itself
+                    return
+                if self._loop and not asyncio._get_running_loop():
+                    asyncio.run_coroutine_threadsafe(limited(result), self._loop).result()
+                else:
+                    await limited(result)
         except BaseException:  # the daemon is still waiting for the reply
             logger.exception("on_error has raised an exception")
 

@@ -35,9 +35,16 @@ def divide(queues: set[str], only: set[str], concurrency: Concurrency, pool: int
     if processes and not isinstance(concurrency, int):
         share = processes  # each queue may use every idle process
     given = concurrency if isinstance(concurrency, Mapping) else {}
-    for unknown in sorted(given.keys() - queues - {"default"}):
-        logger.warning("concurrency names the queue %s, which has no job: correct the name, or remove it", unknown)
     return {queue: given.get(queue, share) for queue in queues | {"default"}}
+
+
+def warn_about_unused(jobs: Collection[Definition], concurrency: Concurrency) -> None:
+    given = concurrency if isinstance(concurrency, Mapping) else {}
+    for unknown in sorted(given.keys() - {job.queue for job in jobs} - {"default"}):
+        logger.warning("concurrency names the queue %s, which has no job: correct the name, or remove it", unknown)
+    for job in jobs:
+        if "time_zone" in job.options and "cron" not in job.options:
+            logger.warning("the option time_zone of the job %s has no effect: also set cron, or remove it", job.name)
 
 
 def configure(
@@ -54,14 +61,12 @@ def configure(
         if job.transactional:
             handler["answers"] = "in_transaction"
         handlers.append(handler | _pick(job, _HANDLER_KEYS))
-        if any((rule := _pick(job, Rule.__optional_keys__)).values()):
+        if rule := {key: value for key, value in _pick(job, Rule.__optional_keys__).items() if value}:  # 0 is no limit
             rules.append({"subject": job.subject} | rule)
         if "cron" in job.options:
             schedules.append(
                 {"name": job.name.lstrip("_-"), "subject": job.subject} | _pick(job, ("cron", "time_zone"))
             )
-        elif "time_zone" in job.options:
-            logger.warning("the option time_zone of the job %s has no effect: also set cron, or remove it", job.name)
 
     return {
         **extra,

@@ -1,7 +1,5 @@
 """Translates the application's connection settings for the daemon, which must never connect less securely."""
 
-import asyncio
-import inspect
 import os
 import re
 import ssl
@@ -9,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote, unquote
 
-from ._coroutines import in_thread
+from ._callbacks import resolved
 from ._outcomes import JetboxError
 
 _PASSED = (
@@ -46,16 +44,6 @@ class CannotPass(JetboxError):
             "daemon's connection, such as postgresql://user@host/name?sslmode=verify-full&sslrootcert=ca.pem"
         )
         self.setting, self.tls = setting, tls
-
-
-def resolved(value: Any) -> Any:
-    """Return the current value of a setting that may be a function or a coroutine function."""
-    value = value() if callable(value) else value
-
-    async def wait() -> Any:
-        return await value
-
-    return in_thread(lambda: asyncio.run(wait())).result() if inspect.isawaitable(value) else value
 
 
 def _unsupported(params: Mapping[str, Any]) -> str | None:

@@ -8,7 +8,7 @@ from typing import Any, get_type_hints
 
 from ._daemon import logger
 from ._differences import differences
-from ._types import has_pydantic, is_converted, mentions
+from ._types import has_pydantic, is_converted, is_model, mentions
 
 
 def _omit_unset(value: Any, plain: Any) -> None:
@@ -29,22 +29,36 @@ def _omit_unset(value: Any, plain: Any) -> None:
             _omit_unset(item, encoded)
 
 
+def _timeless(schema: Any) -> Any:
+    """Remove the constraints of types such as FutureDatetime, whose time may have passed when the job runs."""
+    if type(schema) is dict:
+        return {
+            key: value if key == "default" else _timeless(value) for key, value in schema.items() if key != "now_op"
+        }
+    return [_timeless(item) for item in schema] if type(schema) is list else schema
+
+
 class Converter:
     """Converts the values of one parameter to JSON and back."""
 
     def __init__(self, job: str, parameter: inspect.Parameter, hint: Any) -> None:
         from pydantic import TypeAdapter
+        from pydantic_core import SchemaValidator
 
         self._what, self._optional = f"the argument {parameter.name} of the job {job}", parameter.default is None
         self._hint = list[hint] if parameter.kind is parameter.VAR_POSITIONAL else hint
         self._adapter = TypeAdapter(self._hint)
+        self._in_worker: Any = self._adapter
+        if mentions(hint, lambda kind: getattr(kind, "__name__", "") in ("FutureDate", "FutureDatetime")):
+            self._in_worker = SchemaValidator(_timeless(self._adapter.core_schema))
+        self.takes_model = mentions(hint, is_model)
         self._warnings: set[str] = set()
 
     def dump(self, value: Any) -> Any:
         text = self._adapter.dump_json(value, by_alias=False, round_trip=True, warnings=False)
         plain = json.loads(text)
         _omit_unset(value, plain)
-        arrives = self.load(plain)  # fails now if it would fail in the worker
+        arrives = self._validate(self._adapter, plain)  # fails now if it would fail in the worker
         if b'"**********"' in text and arrives != value:
             raise TypeError(f"{self._what} contains a secret, which Pydantic masks: pass a reference to it instead")
         for difference in differences(value, arrives, self._hint):
@@ -56,12 +70,15 @@ class Converter:
         return plain
 
     def load(self, plain: Any) -> Any:
+        return self._validate(self._in_worker, plain)
+
+    def _validate(self, validator: Any, plain: Any) -> Any:
         from pydantic import ValidationError
 
         if plain is None and self._optional:
             return None
         try:
-            return self._adapter.validate_json(json.dumps(plain), by_name=True)
+            return validator.validate_json(json.dumps(plain), by_name=True)
         except ValidationError as error:  # its message quotes the payload
             problems = [" ".join([*map(str, problem["loc"]), problem["type"]]) for problem in error.errors()[:5]]
         raise TypeError(f"{self._what} does not match its annotation ({', '.join(problems)}): change one of them")

@@ -4,8 +4,9 @@ The package's logic is written as coroutines. With a synchronous driver they nev
 """
 
 import asyncio
+import inspect
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack
 from typing import Any, TypeVar
@@ -21,7 +22,9 @@ def complete(coroutine: Coroutine[Any, Any, T]) -> T:
     try:
         coroutine.send(None)
         while True:
-            coroutine.throw(JetboxError("a synchronous job cannot await: use @contextmanager for its middleware"))
+            coroutine.throw(
+                JetboxError("a synchronous job or enqueue cannot await: use @contextmanager for its middleware")
+            )
     except StopIteration as stop:
         result: T = stop.value
         return result
@@ -32,6 +35,11 @@ async def enter(stack: AsyncExitStack, scope: Scope) -> Any:
     if isinstance(scope, AbstractAsyncContextManager):
         return await stack.enter_async_context(scope)
     return stack.enter_context(scope)
+
+
+async def enter_middleware(stack: AsyncExitStack, scope: Scope | Awaitable[Scope]) -> None:
+    """Enter what a middleware has returned. An async def returns its context manager only when it is awaited."""
+    await enter(stack, await scope if inspect.iscoroutine(scope) else scope)  # type: ignore[arg-type]
 
 
 def in_thread(function: Callable[[], T]) -> Future[T]:

@@ -72,7 +72,7 @@ class Daemon:
     def _forward_log(self) -> None:
         for raw in self._process.stderr or ():
             line = raw.decode(errors="replace").rstrip()
-            if line.startswith("jetbox: ") or (self._fatal and not line.startswith("{")):
+            if line.startswith(("jetbox: ", "panic: ")) or (self._fatal and not line.startswith("{")):
                 self._fatal.append(line)
                 continue
             try:

@@ -4,6 +4,7 @@ import re
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, closing, contextmanager, nullcontext
+from contextvars import Context
 from dataclasses import dataclass
 from functools import cache
 from typing import Any, Protocol, TypeVar
@@ -103,6 +104,13 @@ class Adapter:
 
     async def _flush(self, tx: Any) -> None:
         """Write the changes that a handler has left pending."""
+
+    def _note_caller(self) -> None:
+        """Remember what jobs need from the context of the code that starts a worker or runs them in a test."""
+
+    def _test_context(self, tx: Any) -> Context:
+        """Return the context for a job that a test runs with its transaction tx."""
+        return Context()
 
     def _job_scope(self, in_test: bool) -> Scope:
         """Enclose each attempt of a job, including its transaction."""

@@ -32,13 +32,14 @@ def differences(passed: Any, arrives: Any, hint: Any, field: str = "") -> Iterat
 
     if kind is not other and _generic(kind) is not _generic(other):
         if isinstance(passed, Enum) and passed == arrives:  # as with Pydantic's use_enum_values
-            yield Difference(f"{subject} arrives as an equal {other.__name__}", True)
+            if not field and _names(hint, kind):  # the union has chosen another of its members
+                yield Difference(f"{subject} arrives as an equal {other.__name__}", True)
             return
         if is_checked and _names(hint, kind) and (is_typed or not _equal(passed, arrives)):
             fix = "give the members of the union a Literal field that tells them apart, or use separate parameters"
             yield Difference(f"{subject} would become {other.__name__}; {fix}", False)
             return
-        if is_typed:
+        if is_typed and not _equal(passed, arrives):
             yield Difference(f"{subject} arrives as {other.__name__}, because the annotation does not name it", True)
 
     if (fields := _fields(arrives)) is not None:

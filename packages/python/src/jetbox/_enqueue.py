@@ -1,14 +1,16 @@
 """New jobs, and the statements that enqueue them."""
 
 import json
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Literal, NoReturn, TypedDict
 from uuid import UUID
 
 from ._arguments import FORM_HEADER, Form
+from ._callbacks import is_async_callback
+from ._coroutines import Scope, enter_middleware
 from ._daemon import logger, warn_once
 from ._database import SQL, sqlstate
 from ._job import EXPIRY_HEADER
@@ -64,7 +66,7 @@ class NewJob:
     _expiry: str | None = field(default=None, repr=False)  # the header that the option expires_at has set
 
 
-EnqueueMiddleware = Callable[[Sequence[NewJob]], AbstractContextManager[object]]
+EnqueueMiddleware = Callable[[Sequence[NewJob]], Scope | Awaitable[Scope]]
 
 
 def new_job(name: str, payload: Any, form: Form, options: Mapping[str, Any]) -> NewJob:
@@ -76,7 +78,7 @@ def new_job(name: str, payload: Any, form: Form, options: Mapping[str, Any]) -> 
     return NewJob(name=name, payload=payload, _form=form, **settings)
 
 
-def _check_headers(job: NewJob) -> None:
+def _warn_about_expiry(job: NewJob) -> None:
     if job.headers.get(EXPIRY_HEADER, job._expiry) != job._expiry:
         warn_once(
             "the job %s was enqueued with Job-Expires-At in its headers, so it expires at that time: "
@@ -107,6 +109,10 @@ _encode = json.JSONEncoder(allow_nan=False, default=_refuse).encode
 
 def _row(job: NewJob) -> dict[str, Any]:
     """Return job in the format of jetbox.enqueue_many."""
+    for name, value in job.headers.items():
+        if not isinstance(value, str):  # Postgres would refuse it too, but that aborts the caller's transaction
+            kind = "None" if value is None else f"a {type(value).__name__}"
+            raise TypeError(f"the header {name} of the job {job.name} is {kind}: pass a string, or omit the header")
     row = {
         "subject": f"jobs.{job.name}",
         "payload_text": _encode(job.payload),
@@ -139,15 +145,20 @@ class Producer:
 
     middleware: Sequence[EnqueueMiddleware] = ()
 
-    @contextmanager
-    def _around(self, jobs: Iterable[NewJob]) -> Iterator[list[NewJob]]:
+    @asynccontextmanager
+    async def _around(self, sql: SQL, jobs: Iterable[NewJob]) -> AsyncIterator[list[NewJob]]:
         copies = [replace(job, headers=dict(job.headers)) for job in jobs]  # the caller may enqueue them again
-        with ExitStack() as stack:
+        async with AsyncExitStack() as stack:
             for middleware in self.middleware:
-                stack.enter_context(middleware(tuple(copies)))
+                if not sql.asynchronous and is_async_callback(middleware):
+                    raise JetboxError(
+                        "around_enqueue has asynchronous middleware, which needs an asynchronous adapter and a method "
+                        "such as aenqueue: use @contextmanager for the middleware"
+                    )
+                await enter_middleware(stack, middleware(tuple(copies)))
             try:
                 for job in copies:
-                    _check_headers(job)
+                    _warn_about_expiry(job)
                 yield copies
                 return
             except BaseException as error:
@@ -156,7 +167,7 @@ class Producer:
         raise suppressed  # middleware cannot hide that the jobs do not exist
 
     async def one(self, sql: SQL, job: NewJob) -> str:
-        with self._around([job]) as [job]:
+        async with self._around(sql, [job]) as [job]:
             # The first two functions also exist in a schema that the worker has not upgraded yet.
             if (special := _special_options(job)) in ([], ["unique_key"]):
                 call, last = f"enqueue({_JOB}, unique_key => %s::text)", _text(job.unique_key)
@@ -167,11 +178,11 @@ class Producer:
             return (await sql(f"SELECT jetbox.{call}::text", *_params(job), last))[0]
 
     async def many(self, sql: SQL, jobs: Iterable[NewJob]) -> list[str]:
-        with self._around(jobs) as copies:
+        async with self._around(sql, jobs) as copies:
             return await _insert(sql, copies)
 
     async def after(self, sql: SQL, ids: Iterable[JobID], job: NewJob) -> str:
-        with self._around([job]) as [job]:
+        async with self._around(sql, [job]) as [job]:
             if special := _special_options(job):
                 raise JetboxError(
                     f"the job {job.name} runs after other jobs, so it cannot have {special[0]}: remove it"
@@ -183,7 +194,7 @@ class Producer:
             return (await sql(f"SELECT jetbox.after(%s::text::uuid[], {_JOB})::text", members, *_params(job)))[0]
 
     async def every(self, sql: SQL, name: str, cron: str, job: NewJob, time_zone: str, overlap: Overlap) -> None:
-        with self._around([job]) as [job]:
+        async with self._around(sql, [job]) as [job]:
             if special := _special_options(job):
                 raise JetboxError(f"the job of the schedule {name} cannot have {special[0]}: remove it")
             # Otherwise all future runs would join the trace of the request that created the schedule.

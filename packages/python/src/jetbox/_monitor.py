@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from typing import Any
 
+from ._callbacks import application_loop
 from ._coroutines import T, complete, enter, in_thread, off_loop
 from ._daemon import logger
 from ._database import SQL, adapter, is_asynchronous, transaction
@@ -43,9 +44,16 @@ class Monitor:
             rows = await (await self._begin(stack))(statement, *params, role=None)
         return rows
 
-    def _query(self, statement: str, *params: str) -> list[str]:
+    def _query_unpooled(self, statement: str, *params: str) -> list[str]:
+        token = application_loop.set(self.loop)
         try:
             return adapter(self.db)._query_unpooled(statement, params)
+        finally:
+            application_loop.reset(token)
+
+    def _query(self, statement: str, *params: str) -> list[str]:
+        try:
+            return self._query_unpooled(statement, *params)
         except Exception:  # the adapter cannot bypass its pool, or Postgres refuses another connection
             return self.run(self._query_pooled(statement, *params))
 
@@ -54,7 +62,7 @@ class Monitor:
 
         def query() -> list[str]:
             try:
-                return adapter(self.db)._query_unpooled(_IDENTITY, ())
+                return self._query_unpooled(_IDENTITY)
             except NotImplementedError:
                 return self.run(self._query_pooled(_IDENTITY))
 

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any
 
 from ._attempt import Attempt, Handlers, Send
-from ._coroutines import in_thread
+from ._coroutines import complete, in_thread
 from ._monitor import Monitor
 from ._outcomes import Deferred, JetboxError, ProcessDied, failure
 from ._spawning import Child, Guard, Origin
@@ -151,12 +151,12 @@ class Processes:
         """Return the error with which the attempt fails. The daemon ignores it if the answer has been committed."""
         if session:
             self._monitor.terminate(session)  # the application's own adapter does not label its sessions
-        attempt = Attempt(self._handlers, line, self._send, None)
+        attempt = Attempt(self._handlers, line, self._send, self._monitor.loop)
         try:
             with attempt.definition.observe(attempt):
                 raise error
         except Exception as raised:
-            attempt.report(raised)
+            complete(attempt.report(raised))
         return error
 
     def _reply(self, call: int, reply: str) -> None:

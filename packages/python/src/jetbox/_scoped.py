@@ -4,14 +4,15 @@ import asyncio
 import gc
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
+from contextlib import contextmanager, suppress
+from contextvars import Context, ContextVar
 from typing import Any
 
 from sqlalchemy import Engine
 from sqlalchemy.util import ThreadLocalRegistry
 
 from ._daemon import warn_once
+from ._flask import FlaskExtension
 from ._joined import Joined
 
 
@@ -23,7 +24,7 @@ class JobRegistry:
 
     def __init__(self, registry: Any) -> None:
         self._registry = registry
-        self._job: ContextVar[tuple[Any, Joined] | None] = ContextVar("jetbox_session", default=None)
+        self._job: ContextVar[tuple[Any, Joined | None] | None] = ContextVar("jetbox_session", default=None)
 
     @staticmethod
     def install(scoped: Any) -> "JobRegistry":
@@ -40,6 +41,14 @@ class JobRegistry:
         finally:
             self._job.reset(token)
 
+    def test_context(self, session: Any) -> Context:
+        """If a test's session is the scoped one, return a context in which it stays so, whatever the job's scope."""
+        context = Context()
+        with suppress(RuntimeError, LookupError):  # the test is outside of any scope
+            if self._registry.has() and self._registry() is session:
+                context.run(self._job.set, (session, None))
+        return context
+
     def is_local(self) -> bool:
         """Report whether the application's scope is the job's own task or thread, which no concurrent job shares."""
         scope = getattr(self._registry, "scopefunc", None)
@@ -50,7 +59,7 @@ class JobRegistry:
     def _session(self) -> Any:
         """Work that outlives a commit gets its own session again. After a rollback, it keeps the unusable session."""
         job = self._job.get()
-        return job[0] if job and not job[1].has_committed else None
+        return job[0] if job and not (job[1] and job[1].has_committed) else None
 
     def __call__(self) -> Any:
         session = self._session()
@@ -83,8 +92,10 @@ def warn_about_other_scoped_sessions(engine: Engine) -> None:
     names = {"scoped_session", "async_scoped_session"}  # importing the latter would need greenlet
     kinds = {kind for kind in set(map(type, objects)) if any(base.__name__ in names for base in kind.__mro__)}
     for scoped in (candidate for candidate in objects if type(candidate) in kinds):
-        bind = getattr(getattr(scoped, "session_factory", None), "kw", {}).get("bind")
-        if getattr(bind, "pool", None) is engine.pool and not isinstance(scoped.registry, JobRegistry):
+        factory = getattr(scoped, "session_factory", None)
+        flask = FlaskExtension.of(factory)
+        binds = flask.engines() if flask else [getattr(factory, "kw", {}).get("bind")]
+        if any(getattr(b, "pool", None) is engine.pool for b in binds) and not isinstance(scoped.registry, JobRegistry):
             warn_once(
                 "the application has a scoped session whose changes are outside the transactions of jobs, so a retry "
                 "repeats them: pass the scoped session to the adapter, instead of its sessionmaker or engine"

@@ -5,11 +5,13 @@ import tempfile
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from contextvars import copy_context
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from ._connection import TLS_LEVELS, CannotPass, resolved, tls_of_url
+from ._callbacks import resolved, with_timeout
+from ._connection import TLS_LEVELS, CannotPass, tls_of_url
 from ._daemon import logger
 from ._database import adapter
 from ._outcomes import JetboxError
@@ -45,6 +47,17 @@ def choose_source(db: Any, url: URL | None) -> Source:
         return Source(fallback)
 
 
+def first_source(choose: Callable[[], Source], stopped: threading.Event) -> Source | None:
+    """Call choose until it returns in time. Returns None if the worker is stopped before that."""
+    while True:
+        try:
+            return with_timeout(choose)
+        except TimeoutError:
+            logger.warning("could not get the database password (TimeoutError), so its function is called again")
+        if stopped.wait(1):
+            return None
+
+
 @contextmanager
 def variables(source: Source) -> Iterator[dict[str, str]]:
     """Yield the daemon's variables for source. For each new connection, it rereads the password from a file."""
@@ -58,7 +71,7 @@ def variables(source: Source) -> Iterator[dict[str, str]]:
         def keep_current(refresh: Callable[[], str]) -> None:
             while not stopped.wait(_REFRESH):
                 try:
-                    url = refresh()
+                    url = with_timeout(refresh)
                     with writing:
                         if not stopped.is_set():
                             _write(file, url)
@@ -66,7 +79,8 @@ def variables(source: Source) -> Iterator[dict[str, str]]:
                     kind = type(error.__cause__ or error).__name__
                     logger.warning("could not get a new database password (%s), so the daemon keeps the last one", kind)
 
-        threading.Thread(target=keep_current, args=[source.refresh], name="jetbox-password", daemon=True).start()
+        arguments = [keep_current, source.refresh]
+        threading.Thread(target=copy_context().run, args=arguments, name="jetbox-password", daemon=True).start()
         try:
             yield {"DATABASE_URL": "", "DATABASE_URL_FILE": str(file)}
         finally:

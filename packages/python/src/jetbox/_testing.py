@@ -5,7 +5,7 @@ import json
 import re
 from collections.abc import Mapping
 from contextlib import nullcontext
-from contextvars import Context, copy_context
+from contextvars import copy_context
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
@@ -64,6 +64,7 @@ async def enqueued(sql: SQL) -> list[EnqueuedJob]:
 
 
 async def run_enqueued(handlers: Handlers, sql: SQL, until: datetime | None) -> list[EnqueuedJob]:
+    adapter(sql.db)._note_caller()
     ran: dict[str, EnqueuedJob] = {}
     while True:
         pending, ended = await _read(sql)  # again after each job, because it may have cancelled or moved another
@@ -96,7 +97,7 @@ async def _run(handlers: Handlers, sql: SQL, job: EnqueuedJob, row: dict[str, An
     attempt = Attempt(handlers, line, lambda line: None, loop, nested)
 
     # An application's own adapter may keep the test's transaction in a context variable.
-    context = Context() if isinstance(sql.db, Adapter) else copy_context()
+    context = sql.db._test_context(sql.tx) if isinstance(sql.db, Adapter) else copy_context()
     if loop and definition.is_async:
         await context.run(loop.create_task, attempt.run())
     elif loop:

@@ -72,7 +72,7 @@ class Threads:
             kind = "declined" if isinstance(attempt.result, Declined) else "done"
             reply = f'{{"type":"{kind}","call":{call},"result":{attempt.encoded}}}'
         except BaseException as error:  # even after sys.exit() or a cancellation, the daemon waits for a reply
-            attempt.report(error)
+            await attempt.report(error)
             reply = json.dumps({"call": call} | failure(error))
             if isinstance(error, Deferred) and attempt.definition.is_async:
                 await asyncio.sleep(_PAUSE)

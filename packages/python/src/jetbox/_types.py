@@ -23,10 +23,18 @@ def has_pydantic() -> bool:
     return tuple(map(int, VERSION.split(".")[:2])) >= (2, 11)
 
 
-def is_converted(kind: object) -> bool:
+def is_model(kind: object) -> bool:
+    """Report whether kind is a Pydantic model or a dataclass."""
     model = getattr(sys.modules.get("pydantic"), "BaseModel", ())
+    return inspect.isclass(kind) and (issubclass(kind, model) or dataclasses.is_dataclass(kind))
+
+
+def is_converted(kind: object) -> bool:
     return inspect.isclass(kind) and (
-        issubclass(kind, (UUID, date, time, timedelta, Decimal, Enum, model)) or dataclasses.is_dataclass(kind)
+        issubclass(kind, (UUID, date, time, timedelta, Decimal, Enum))
+        or is_model(kind)
+        # AwareDatetime, PastDate and the like are subclasses of date only for a type checker.
+        or (kind.__module__ == "pydantic.types" and kind.__name__.endswith(("Date", "Datetime")))
     )
 
 

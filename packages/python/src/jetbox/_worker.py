@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import threading
 from collections.abc import Mapping
 from typing import Any
 
@@ -14,6 +15,16 @@ from ._processes import Processes, ProcessOptions
 from ._threads import Threads
 
 
+def check_configuration(config: Mapping[str, Any], env: Mapping[str, str]) -> None:
+    """Raise the error with which the daemon would refuse to start. It connects to nothing."""
+    daemon = Daemon(["up", "--stdio"], {**env, "DATABASE_URL": "postgresql://unused.invalid", "DATABASE_URL_FILE": ""})
+    daemon.send(json.dumps({"protocol": 1, "config": config, "variables": list(env), "check": True}))
+    try:
+        daemon.wait(lambda line: None)
+    except JetboxError as error:
+        raise JetboxError(in_own_terms(str(error), config)) from None
+
+
 class Worker:
     """One run of the daemon. Asynchronous handlers run on the event loop on which it was created."""
 
@@ -22,10 +33,10 @@ class Worker:
         self._monitor = Monitor(handlers.db, asyncio.get_running_loop())
         self._runner: Threads | Processes = Threads(handlers, self._send, self._monitor.loop)
         self._daemon: Daemon | None = None
-        self._stopping = False
+        self.stopping = threading.Event()
 
     def stop(self) -> None:
-        self._stopping = True
+        self.stopping.set()
         self._send('{"type":"stop"}')
 
     def serve(
@@ -45,7 +56,7 @@ class Worker:
                 hello["capacity"] = processes.count
                 self._runner = Processes(self._handlers, self._send, self._monitor, processes, self.stop)
                 self._runner.wait_until_ready()
-            if not self._stopping:
+            if not self.stopping.is_set():
                 self._run_daemon(json.dumps(hello), env)
         except JetboxError as error:
             raise JetboxError(in_own_terms(str(error), config)) from None
@@ -56,7 +67,7 @@ class Worker:
         daemon = Daemon(["up", "--stdio"], env)
         daemon.send(hello)
         self._daemon = daemon
-        if self._stopping:  # since the daemon was started
+        if self.stopping.is_set():  # since the daemon was started
             self.stop()
         daemon.wait(self._receive)
 

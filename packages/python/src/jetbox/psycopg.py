@@ -12,7 +12,9 @@ from psycopg.conninfo import conninfo_to_dict
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 
-from ._connection import connection_string, resolved
+from ._callbacks import on_application_loop, resolved
+from ._connection import connection_string
+from ._connection_class import connect_arguments, overrides_connect
 from ._coroutines import Scope
 from ._database import (
     ABORTED,
@@ -153,6 +155,8 @@ class _Pooled(Adapter):
 
     def url(self) -> str:
         conninfo, kwargs = map(resolved, self._settings())
+        if overrides_connect(self.pool.connection_class):
+            conninfo, kwargs = connect_arguments(self.pool.connection_class, conninfo, kwargs)
         return connection_string(conninfo_to_dict(conninfo) | {k: v for k, v in kwargs.items() if v is not None})
 
     def pool_size(self) -> int:
@@ -163,10 +167,10 @@ class _Pooled(Adapter):
         return self.pool_size()
 
     def _has_password_function(self) -> bool:
-        return any(map(callable, self._settings()))
+        return any(map(callable, self._settings())) or overrides_connect(self.pool.connection_class)
 
     def _connect(self) -> Any:
-        if self._has_password_function():
+        if any(map(callable, self._settings())):
             raise NotImplementedError
         conninfo, kwargs = self._settings()
         return self.pool.connection_class.connect(conninfo, **kwargs)
@@ -327,4 +331,5 @@ class AsyncPsycopg(_Pooled):
             async with await self._connect() as connection:
                 return await self.aquery(connection, sql, params)
 
-        return asyncio.run(query())  # the application's event loop may be blocked
+        # A loop of its own also works while a handler is blocking that of the application.
+        return on_application_loop(query()) if self._has_password_function() else asyncio.run(query())

@@ -9,22 +9,24 @@ from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
     asynccontextmanager,
-    closing,
     contextmanager,
     nullcontext,
 )
-from contextvars import ContextVar
+from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import Connection, Engine, QueuePool, StaticPool, TextClause, event, inspect, text
-from sqlalchemy.exc import InvalidRequestError
+from sqlalchemy.exc import InvalidRequestError, MissingGreenlet
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import greenlet_spawn
 
-from ._connection import CannotPass, connection_string, from_asyncpg, tls_of
+from ._callbacks import on_application_loop
+from ._connection import CannotPass, connection_string
 from ._coroutines import Scope
 from ._database import TAKEN_OVER, Adapter, Params, label_session, mark_outcome_unknown, warning_about_long_wait
+from ._engine import connect_parameters
+from ._flask import FlaskExtension
 from ._joined import Joined
 from ._outcomes import JetboxError, Permanent
 from ._scoped import JobRegistry, warn_about_other_scoped_sessions
@@ -32,30 +34,6 @@ from ._statement_guard import OWN, StatementGuard
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, async_scoped_session, async_sessionmaker
-
-_capturing = ContextVar("jetbox_capturing", default=False)
-
-
-class _Captured(Exception):
-    """Carries the arguments with which an engine was about to connect. Engines do not expose their connect_args."""
-
-    cargs: list[Any]
-    cparams: dict[str, Any]
-
-
-def _capture(dialect: object, record: object, cargs: list[Any], cparams: dict[str, Any]) -> None:
-    if _capturing.get():
-        captured = _Captured()  # the pool logs its message, which must not contain the password
-        captured.cargs, captured.cparams = cargs, cparams
-        raise captured
-
-
-def _tls_of_connection(connection: Any) -> str | None:
-    """Return the connection's TLS level. Only psycopg 2 and 3 expose it, so assume the strictest for other drivers."""
-    info = getattr(connection, "info", None)
-    if info and hasattr(info, "get_parameters"):
-        return tls_of(info.get_parameters())
-    return tls_of(info.dsn_parameters) if info and hasattr(info, "dsn_parameters") else "verify-full"
 
 
 def _statement(sql: str, params: Params) -> TextClause:
@@ -100,14 +78,19 @@ class _Sessions(Adapter):
     """The synchronous implementation. The asynchronous adapter runs it in greenlets, as SQLAlchemy itself does."""
 
     def __init__(self, source: Any, make_factory: Callable[[Any], Any]) -> None:
+        source = source.session if hasattr(source, "init_app") else source  # Flask-SQLAlchemy's db
         factory = getattr(source, "session_factory", source)
         self._sessions = factory if callable(factory) else make_factory(factory)
         self._scoped = source
         self._registry = JobRegistry.install(source) if factory is not source else None
+        self._flask = FlaskExtension.of(factory)
+
+    def _default_bind(self) -> Any:
+        return self._flask.engine() if self._flask else self._sessions.kw.get("bind")
 
     @property
     def _engine(self) -> Engine:
-        bind = self._sessions.kw.get("bind")
+        bind = self._default_bind()
         engine = getattr(bind, "sync_engine", bind)
         if not isinstance(engine, Engine):
             raise JetboxError(
@@ -120,25 +103,10 @@ class _Sessions(Adapter):
 
     def _has_password_function(self) -> bool:
         listeners: Any = self._engine.dialect.dispatch
-        return callable(self._parameters().get("password")) or len(listeners.do_connect) > 1  # one is _capture
+        return callable(self._parameters().get("password")) or len(listeners.do_connect) > 1  # one is jetbox's
 
     def _parameters(self) -> dict[str, Any]:
-        """Return the arguments with which the engine would now connect, under libpq's names."""
-        if not event.contains(self._engine, "do_connect", _capture):
-            event.listen(self._engine, "do_connect", _capture)
-        token, pool = _capturing.set(True), self._engine.pool.recreate()
-        try:
-            with closing(pool.connect()) as connection:
-                tls = _tls_of_connection(connection.driver_connection)
-        except _Captured as captured:
-            params = captured.cparams | {"dsn": next(filter(None, captured.cargs), captured.cparams.get("dsn"))}
-            return from_asyncpg(params) if self._engine.driver == "asyncpg" else params
-        except Exception as error:
-            raise CannotPass("creator or do_connect", "verify-full") from error
-        finally:
-            _capturing.reset(token)
-            pool.dispose()
-        raise CannotPass("creator or do_connect", tls)
+        return connect_parameters(self._engine)
 
     def pool_size(self) -> int:
         pool = self._engine.pool
@@ -152,7 +120,7 @@ class _Sessions(Adapter):
 
     def _watching_pool(self, tx: Any) -> AbstractContextManager[None]:
         """Warn about a long wait for the pool. A session takes a connection only when it runs its first statement."""
-        pool = getattr(self._sessions.kw.get("bind"), "pool", None)
+        pool = getattr(self._default_bind(), "pool", None)
         is_exhausted = isinstance(pool, QueuePool) and not pool.checkedin() and pool.checkedout() >= pool.size()
         return warning_about_long_wait() if is_exhausted and hasattr(tx, "get_bind") else nullcontext()
 
@@ -175,6 +143,16 @@ class _Sessions(Adapter):
 
         event.listen(self._engine, "checkout", checkout)
 
+    def _note_caller(self) -> None:
+        if self._flask:
+            self._flask.choose_current()
+
+    def _test_context(self, tx: Any) -> Context:
+        return self._registry.test_context(tx() if callable(tx) else tx) if self._registry else Context()
+
+    def _app_context(self) -> AbstractContextManager[object]:
+        return self._flask.context() if self._flask else nullcontext()
+
     def _check_setup(self) -> None:
         warn_about_other_scoped_sessions(self._engine)
 
@@ -188,7 +166,7 @@ class _Sessions(Adapter):
     @contextmanager
     def _transaction(self) -> Iterator[Any]:
         """The only place that takes a connection from the pool for the application's code, and returns it."""
-        with self._engine.connect() as connection:
+        with self._app_context(), self._engine.connect() as connection:
             connection.execution_options(isolation_level="READ COMMITTED")
             guard, committing = StatementGuard(connection), False
             try:
@@ -255,7 +233,8 @@ class SQLAlchemy(_Sessions):
     @contextmanager
     def _job_scope(self, in_test: bool) -> Iterator[None]:
         try:
-            yield
+            with self._app_context():
+                yield
         finally:
             if self._registry and self._registry.is_local() and not in_test:  # as after a request
                 self._scoped.remove()
@@ -332,5 +311,18 @@ class AsyncSQLAlchemy(_Sessions):
             await greenlet_spawn(joined.release)
 
     def _query_unpooled(self, sql: str, params: Params) -> list[str]:
-        # The application's event loop may be blocked.
-        return asyncio.run(greenlet_spawn(super()._query_unpooled, sql, params))
+        query = partial(greenlet_spawn, super()._query_unpooled, sql, params)
+        try:
+            calls_application = self._has_password_function()
+        except CannotPass:  # the engine has a creator
+            calls_application = True
+        # A loop of its own also works while a handler is blocking that of the application.
+        return on_application_loop(query()) if calls_application else asyncio.run(query())
+
+    def _parameters(self) -> dict[str, Any]:
+        try:
+            return super()._parameters()
+        except CannotPass as error:
+            if not isinstance(error.__cause__, MissingGreenlet):
+                raise
+        return on_application_loop(greenlet_spawn(super()._parameters))  # a listener or a creator awaits something

@@ -160,9 +160,39 @@ class CheckTests(SimpleTestCase):
         self.assertEqual(problems(), [])
 
     def test_every_form_of_a_duration_is_accepted(self) -> None:
-        for timeout in ("500ms", "1h30m", "1.5h", "2 hours", "1 day 30 min", None):
-            with self.subTest(timeout), with_backend(OPTIONS={"task_defaults": {"timeout": timeout}}):
+        for duration in ("500ms", "1h30m", "1.5h", "2 hours", "1 day 30 min", None):
+            with self.subTest(duration), with_backend(OPTIONS={"task_defaults": {"give_up_after": duration}}):
                 self.assertEqual(problems(), [])
+
+    def test_an_option_that_only_the_worker_refuses_is_reported(self) -> None:
+        step = {"next": "djangoshop.tasks.echo"}
+        invalid: dict[str, Any] = {
+            "cycle": {"task_options": {"*.*.echo": step}},
+            "61": {"task_options": {"*.*.echo": {"cron": "61 * * * *"}}},
+            "Mars": {"task_options": {"*.*.echo": {"cron": "0 3 * * *", "time_zone": "Mars/Olympus"}}},
+            "matches no job": {"rules": {"missing.*": {"ordered": True}}},
+            "dashboard": {"dashboard": "invalid"},
+            "concurrency": {"concurrency": {"default": -1}},
+        }
+        for reason, options in invalid.items():
+            with self.subTest(reason), with_backend(OPTIONS=options):
+                [problem] = run_checks()
+                self.assertRegex(f"{problem.id} {problem.msg}", f"(?s)jetbox.E003 .*{reason}")
+
+    @with_backend(OPTIONS={"task_defaults": {"on_dead": "djangoshop.tasks.echo"}})
+    def test_a_default_on_dead_does_not_apply_to_its_target(self) -> None:
+        given = settings.TASKS["default"]["OPTIONS"]
+        self.assertEqual(
+            ([options_of(task, given).get("on_dead") for task in (act, echo)], problems()), ([echo, None], [])
+        )
+
+    def test_a_project_without_tasks_has_no_problems(self) -> None:
+        with override_settings(TASKS={"empty": {"BACKEND": "jetbox.django.Backend"}}):
+            self.assertEqual(problems(), [])
+
+    def test_a_missing_binary_is_only_a_warning(self) -> None:
+        with patch.dict(os.environ, JETBOX_BINARY="missing"):
+            self.assertEqual(problems(), ["jetbox.W007"])
 
     @with_backend(OPTIONS={"proceses": 2})
     def test_an_unknown_option_of_the_backend_is_reported(self) -> None:

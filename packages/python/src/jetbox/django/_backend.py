@@ -75,7 +75,7 @@ class Backend(BaseTaskBackend):
             raise InvalidTask(f"{task.module_path} always runs in the queue {queue}: set queue_name only in @task")
 
     def check(self, **kwargs: Any) -> Iterator[CheckMessage]:
-        return check_backend(self.alias, self.options, self._tasks, self.empty_application)
+        return check_backend(self.alias, self.options, self._tasks, self.empty_application, self.application)
 
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
         return self._enqueue(self._prepare(task, args, kwargs, {}))

@@ -2,20 +2,25 @@
 
 import re
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Any
 
 from django.apps import apps
 from django.conf import settings
 from django.core import checks
 from django.db import router
+from django.urls import get_resolver
 
+from .._app import Jetbox
+from .._child import is_child
 from .._config import matches
+from .._daemon import binary
 from .._outcomes import JetboxError
 from ._framework import UNSUPPORTED, InvalidTask, Task
 from ._options import STEPS, options_of
 from ._tasks import discover
 
-# The daemon is the authority on values. These patterns find the usual mistakes before a worker is deployed.
+# These patterns find the usual mistakes, and name the task and the valid values. The daemon checks the rest.
 _UNIT = "(ns|[uµμ]s|ms|s|sec|second|m|min|minute|h|hr|hour|d|day|w|week)s?"
 _FORMATS = {
     ("timeout", "give_up_after", "retry_delay", "max_retry_delay"): (
@@ -30,6 +35,38 @@ _FORMATS = {
 
 
 def check_backend(
+    alias: str,
+    options: Mapping[str, Any],
+    tasks: Mapping[str, Task],
+    create_application: Callable[[], object],
+    create_worker: Callable[..., Jetbox[None]],
+) -> Iterator[checks.CheckMessage]:
+    found = list(_check_settings(alias, options, tasks, create_application))
+    yield from found
+    ids = {message.id for message in found}
+    if is_child() or "jetbox.W002" in ids or any(message.is_serious() for message in found):
+        return
+    if getattr(settings, "ROOT_URLCONF", None):  # the worker also has the tasks that the views import
+        _ = get_resolver().urlconf_module
+    if tasks:  # a new project has none yet
+        yield from _check_worker(alias, partial(create_worker, **({"queues": ()} if "jetbox.W003" in ids else {})))
+
+
+def _check_worker(alias: str, create_worker: Callable[[], Jetbox[None]]) -> Iterator[checks.CheckMessage]:
+    """Ask the daemon, which is the authority on values and on their combinations."""
+    try:
+        binary()
+    except JetboxError as error:  # a web process does not need it
+        yield checks.Warning(f"The options of TASKS[{alias!r}] were not checked: {error}.", id="jetbox.W007")
+        return
+    try:
+        create_worker()._check()
+    except (TypeError, ValueError, AttributeError, JetboxError) as error:
+        message = f"The worker of TASKS[{alias!r}] would not start: {error}"
+        yield checks.Error(message, hint="Correct the option in the task or in the backend.", id="jetbox.E003")
+
+
+def _check_settings(
     alias: str, options: Mapping[str, Any], tasks: Mapping[str, Task], create_application: Callable[[], object]
 ) -> Iterator[checks.CheckMessage]:
     where = f"TASKS[{alias!r}]"

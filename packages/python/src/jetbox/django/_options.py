@@ -57,6 +57,8 @@ def options_of(task: Task, settings: Mapping[str, Any]) -> dict[str, Any]:
     own = getattr(task.func, "jetbox_options", {})
     if given:  # the decorator has already checked its own options
         given |= {step: import_string(given[step]) for step in STEPS if isinstance(given.get(step), str)}
+        if getattr(given.get("on_dead"), "module_path", None) == task.module_path:  # it cannot follow itself
+            del given["on_dead"]
         _check_names(task.module_path, task.func, given | own)
     return {**given, **own}
 
