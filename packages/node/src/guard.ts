@@ -46,7 +46,7 @@ export class Guard {
   firstRows: Row[] | undefined
 
   private state: 'new' | 'open' | 'ended' = 'new'
-  private mayCommit = true
+  private reasonsNotToCommit = 0
   private mayRollBackToSavepoint = true
   private usedAfterCommit = false
   private released: Promise<void> | undefined
@@ -64,7 +64,13 @@ export class Guard {
 
   /** Refuses COMMIT from now on. A library that has lost count of its savepoints may send one after its work has failed. */
   refuseCommit(): void {
-    this.mayCommit = false
+    this.reasonsNotToCommit++
+  }
+
+  /** Refuses COMMIT while work runs. */
+  withoutCommit(work: () => Promise<void>): Promise<void> {
+    this.reasonsNotToCommit++
+    return work().finally(() => this.reasonsNotToCommit--)
   }
 
   /** Fails the transaction if a rollback to a savepoint follows, because that could undo the job's answer alone. */
@@ -116,7 +122,7 @@ export class Guard {
     const idle = this.real.getTransactionStatus?.() === 'I'
     if (this.state === 'new' && !idle) this.state = 'open'
     if (this.state === 'ended' || (this.state === 'open' && idle && command !== 'ROLLBACK')) return endedError()
-    return command === 'COMMIT' && !this.mayCommit ? rolledBackError() : undefined
+    return command === 'COMMIT' && this.reasonsNotToCommit > 0 ? rolledBackError() : undefined
   }
 
   private async begin(text: string, first: string): Promise<unknown> {

@@ -28,7 +28,9 @@ const working = new AsyncLocalStorage<QueryRunner>()
 
 /** Sends the runner's statements through the guard. Only subscribers may use the runner after the commit. */
 function protect(runner: QueryRunner, guard: Guard): void {
-  const release = runner.release.bind(runner)
+  const [commit, release] = [runner.commitTransaction.bind(runner), runner.release.bind(runner)]
+  // Concurrent nested transactions make TypeORM lose count, and it can then end one of them with COMMIT.
+  runner.commitTransaction = () => (working.getStore() === runner ? guard.withoutCommit(commit) : commit())
   runner.release = () => guard.release().then(release)
   runner.connect = async () =>
     guard.outcome === 'COMMIT' && working.getStore() !== runner ? guard.afterCommit() : guard.client
