@@ -26,13 +26,6 @@ BEGIN
 	RETURN NULL;
 END $$;
 
--- note_expiry sets the column expires_at of jetbox.waiting. It skips events, which must still be published for other services.
-CREATE OR REPLACE FUNCTION jetbox.note_expiry() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-BEGIN
-	NEW.expires_at := CASE WHEN jetbox.is_queue(NEW.subject) THEN jetbox.expires_at(NEW.headers) END;
-	RETURN NEW;
-END $$;
-
 -- expire_waiting ends up to most expired jobs of a pattern that have no turn, and returns whether it should be called again before
 -- the pattern's turns are given. A job that is running, has an answer, or is being cancelled or answered is left to a worker.
 --
@@ -90,6 +83,6 @@ BEGIN
 	PERFORM jetbox.record_history(counts);
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.expires_at(json), jetbox.expiry_time(uuid), jetbox.warn_of_expiry(), jetbox.note_expiry(), jetbox.expire_waiting(text, int),
+REVOKE EXECUTE ON FUNCTION jetbox.expires_at(json), jetbox.expiry_time(uuid), jetbox.warn_of_expiry(), jetbox.expire_waiting(text, int),
 	jetbox.count_expired(text[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.expiry_time(uuid) TO jetbox_api, jetbox_operator;

@@ -204,6 +204,7 @@ DECLARE
 	mine record;
 	rule jetbox.subject;
 	before int;
+	outranked text;
 BEGIN
 	SELECT w.id, w.pattern, w.line INTO mine FROM jetbox.waiting w WHERE w.message_id = wanted;
 	SELECT * INTO rule FROM jetbox.subject s WHERE s.pattern = mine.pattern;
@@ -218,12 +219,15 @@ BEGIN
 			ELSE format('%s earlier jobs with the same key', before)
 		END;
 	END IF;
+	IF (TABLE jetbox.priorities) THEN
+		outranked := CASE WHEN jetbox.is_outranked(wanted) THEN ', behind jobs with a higher priority' END;
+	END IF;
 	RETURN CASE
 		WHEN EXISTS (SELECT FROM jetbox.subject s WHERE s.pattern = rule.pattern AND s.xmax IN (
 			SELECT a.backend_xid FROM pg_catalog.pg_stat_activity a WHERE a.application_name NOT LIKE 'jetbox relay%'))
 			THEN 'an open transaction that is changing the rule for ' || rule.pattern
 		WHEN rule.at_once <= (SELECT count(*) FROM jetbox.live_waiting w WHERE w.pattern = mine.pattern AND w.turn_at IS NOT NULL)
-			THEN format('the concurrency limit of %s on %s', rule.at_once, rule.pattern)
+			THEN format('the concurrency limit of %s on %s%s', rule.at_once, rule.pattern, outranked)
 		WHEN rule.fair AND num_nonnulls(rule.at_once_per_key, rule.per_second, rule.per_second_per_key) = 0 THEN 'its key''s next turn'
 		WHEN mine.line <> '' AND rule.at_once_per_key <= (
 			SELECT count(*) FROM jetbox.live_waiting w WHERE w.pattern = mine.pattern AND w.line = mine.line AND w.turn_at IS NOT NULL)
@@ -231,7 +235,7 @@ BEGIN
 		WHEN EXISTS (SELECT FROM jetbox.waiting_pace p WHERE p.pattern = mine.pattern AND p.line = mine.line
 			AND p.paid_until > now() - interval '1 second' / rule.per_second_per_key)
 			THEN format('the per-key rate limit of %s per second on %s', rule.per_second_per_key, rule.pattern)
-		WHEN rule.per_second IS NOT NULL THEN format('the rate limit of %s per second on %s', rule.per_second, rule.pattern)
+		WHEN rule.per_second IS NOT NULL THEN format('the rate limit of %s per second on %s%s', rule.per_second, rule.pattern, outranked)
 		ELSE 'its turn'
 	END;
 END $$;
