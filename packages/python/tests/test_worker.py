@@ -101,6 +101,18 @@ class WorkerTests(DatabaseTest):
                 raise psycopg.Rollback
             self.assertEqual((jobs.wait_for(job_id, timeout=60).result, errors), (1, []))
 
+    def test_a_transactional_job_cannot_cancel_itself(self) -> None:
+        jobs: Jetbox[Any] = Jetbox(self.db)
+
+        @jobs.transactional("itself")
+        def itself(job: Job, tx: Any) -> bool:
+            return jobs.cancel(tx, job.id)
+
+        job_id = itself.enqueue(self.tx)
+        self.tx.commit()
+        with self.db.pool, working(jobs):
+            self.assertIs(jobs.wait_for(job_id, timeout=60).result, False)
+
     def test_a_hung_job_returns_the_last_connection_of_psycopg(self) -> None:
         self.assert_returns_connection("psycopg")
 

@@ -28,9 +28,10 @@ Send = Callable[[str], None]
 STARTED = '{"type":"started",'  # the prefix of the line that reports the start of a job
 
 _BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
+_NAME_JOB = "set_config('jetbox.message', %s::text, true)"  # jetbox.cancel spares the job that it names
 # A change to a session's setting is undone by a rollback, so the setting later shows whether a handler has committed.
-_START = """SELECT concat_ws(' ', set_config('jetbox.committed', pg_current_xact_id()::text, false),
-pg_backend_pid() || '/' || pg_current_xact_id()::xid, current_setting('role'))"""
+_START = f"""SELECT concat_ws(' ', set_config('jetbox.committed', pg_current_xact_id()::text, false),
+pg_backend_pid() || '/' || pg_current_xact_id()::xid, current_setting('role')) FROM {_NAME_JOB}"""
 _COMMITTED = "SELECT current_setting('jetbox.committed', true)"
 # This is a separate statement, because the handler's role may not be allowed to use the schema jetbox.
 _RESTORE = "SELECT set_config('role', %s::text, true)"
@@ -181,13 +182,15 @@ class Attempt:
             tx = await enter(stack, self._nested or scripted or transaction(db))
             sql = SQL(db, self._adapter._underlying(tx), self.definition.is_async)
             script = replace(sql, scripted=True) if scripted else None
-            [start] = await (script(f"{_BEGIN}; {_START}") if script else sql(_START))
+            [start] = await (script(f"{_BEGIN}; {_START}", self.job.id) if script else sql(_START, self.job.id))
             self._xid, self._session, role = start.split(" ", 2)
             if not self.in_test:
                 self._adapter._on_commit(tx, self._note_commit)
             try:
                 await self._call_in(tx, sql, role)
                 await (self._resume(sql, role) if self.in_test else self._answer(sql, script, role))
+                if self.in_test:  # the test's transaction continues
+                    await sql(f"SELECT {_NAME_JOB}", "")
                 return
             except BaseException as error:
                 if sqlstate(error) == "JB006" and not isinstance(error, Permanent):
