@@ -48,8 +48,13 @@ CREATE TABLE cancelled (id uuid)`
 
 const enqueueOnceSQL = `SELECT jetbox.enqueue_many(json_build_array(json_build_object('subject', $1::text, 'payload_text', $2::text, 'once_key', $3::text)))::text`
 
-// carelessClaims returns the check for an application. lacks may name "direct", "background" if transactions belong to
-// a thread, "nested savepoints", and "real rollbacks" if a handler's rollback only returns to a savepoint.
+// carelessClaims returns the check for an application. lacks names what its library does not have:
+//
+//	direct             a transaction that the package opens for the application
+//	background         transactions that other threads or tasks can use
+//	nested savepoints  savepoints that can be told apart from those inside them
+//	real rollbacks     a rollback by the handler that does more than return to a savepoint
+//	clean reconnects   new connections that do not fail with the error of the connection that they replace
 func carelessClaims(lacks ...string) claims {
 	return claims{"SurvivesCarelessHandlers": func(d *deployment) {
 		deployOn(newDefaultPostgresLab(d.t), d.app).survivesCarelessHandlers(lacks) // it crashes that server
@@ -97,7 +102,7 @@ func (d *deployment) survivesCarelessHandlers(lacks []string) {
 	}
 	for _, wave := range waves { // only now, so that late effects count too
 		for _, job := range wave.jobs {
-			if problem := d.observe(job).problem(job, wave.crashes); problem != "" {
+			if problem := d.observe(job).problem(job, wave.crashes, lacks); problem != "" {
 				d.t.Errorf("%s\n%s", problem, job)
 			}
 		}
@@ -197,7 +202,7 @@ type observation struct {
 }
 
 func (d *deployment) observe(job *carelessJob) (o observation) {
-	const statusSQL = `SELECT replace(state, 'done', 'committed'), coalesce(nullif(errors::text, '[]'), ''), $1 IN (TABLE cancelled) FROM jetbox.job_status(ARRAY[$1::uuid])`
+	const statusSQL = `SELECT replace(state, 'done', 'committed'), CASE WHEN attempts > 0 THEN errors::text ELSE '' END, $1 IN (TABLE cancelled) FROM jetbox.job_status(ARRAY[$1::uuid])`
 	if err := d.db.QueryRow(d.t.Context(), statusSQL, job.id).Scan(&o.report, &o.errors, &o.cancelled); err != nil {
 		d.t.Fatal(err)
 	}
@@ -215,7 +220,10 @@ func (d *deployment) observe(job *carelessJob) (o observation) {
 }
 
 // problem returns the rule that a job has broken, if any.
-func (o observation) problem(job *carelessJob, crashed bool) string {
+func (o observation) problem(job *carelessJob, crashed bool, lacks []string) string {
+	if job.kind == "request" && slices.Contains(lacks, "clean reconnects") && strings.Contains(o.report, "terminating connection") {
+		crashed = true
+	}
 	committed := o.report == "committed"
 	unknown := strings.Contains(o.report, "unknown whether the transaction has committed") || job.kind == "request" && job.healthy
 	wrote := slices.IndexFunc(o.effects, func(effects []int) bool { return len(effects) > 0 })

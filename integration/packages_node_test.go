@@ -48,6 +48,8 @@ func TestNodePackage(t *testing.T) {
 		var lacks []string
 		if strings.HasPrefix(adapter, "sequelize") { // it gives the same name to the first savepoint of each level
 			lacks = []string{"nested savepoints"}
+		} else if adapter == "drizzle-postgres3" {
+			lacks = []string{"clean reconnects"}
 		}
 		check(t, adapter, nodeApplication(dir, "careless", adapter), carelessClaims(lacks...))
 	}

@@ -1,14 +1,14 @@
 // `adapter` adds the guarantees of `db.transaction` to a driver, and transaction.ts adds those of a job.
 import { commit, type Identity, sessionSQL } from './commit.js'
 import type { Database, Row } from './database.js'
-import { type Driver, endedError, explainEnding } from './driver.js'
+import { type Driver, endedError, explainEnding, mayCommit } from './driver.js'
 import { describe, warn } from './errors.js'
 import { JetboxError } from './outcomes.js'
 import { isLoaded } from './resolve.cjs'
 
 // Unlike a query, SET takes no snapshot, so that the application can still choose an isolation level.
-const markSQL = `SET LOCAL jetbox.in_transaction = 'yes'`
-const checkSQL = `SELECT current_setting('jetbox.in_transaction', true) AS marked,
+const markSQL = `SET LOCAL ${mayCommit} = 'yes'`
+const checkSQL = `SELECT current_setting('${mayCommit}', true) AS marked,
   pg_current_xact_id_if_assigned()::text AS xid, ${sessionSQL('pg_backend_pid()')} AS session`
 
 export const loadedImplicitLibrary = (): string | undefined => ['@nestjs-cls/transactional'].find(isLoaded)

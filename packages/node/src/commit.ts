@@ -90,7 +90,8 @@ async function requireCommitted<Tx>(
 
 /** If tx is not revoked, a statement that nobody awaits can fail just before COMMIT. Most libraries then report a success. */
 async function requireNotAborted<Tx>(driver: Driver<Tx, unknown>, identity: Identity): Promise<void> {
-  const { status } = await statusOf(driver, identity).catch(error => Promise.reject(new CommitUnknown(error)))
+  // This has no deadline, because it follows every transaction, and the pool may only be busy.
+  const { status } = await pollStatus(driver, identity).catch(error => Promise.reject(new CommitUnknown(error)))
   if (status === 'aborted') throw abortedError()
   if (status !== 'committed') throw new CommitUnknown()
 }
@@ -106,8 +107,19 @@ export async function hasCommitted<Tx>(driver: Driver<Tx, unknown>, identity: Id
  */
 const provesCommit = ({ status, connected }: Row): boolean => status === 'committed' && connected === 'true'
 
-/** Asks Postgres how a transaction has ended. It retries, because the pool may still hold broken connections. */
-async function statusOf<Tx>(driver: Driver<Tx, unknown>, { xid, session }: Identity): Promise<Row> {
+const statusSeconds = 5
+
+/** Asks Postgres how a transaction has ended. It has a deadline, because after a lost connection the pool may never answer. */
+async function statusOf<Tx>(driver: Driver<Tx, unknown>, identity: Identity): Promise<Row> {
+  const finished = new AbortController()
+  const timeout = sleep(statusSeconds * 1000, undefined, { signal: finished.signal }).then(() => {
+    throw new JetboxError(`Postgres has not answered within ${statusSeconds} seconds`)
+  })
+  return Promise.race([pollStatus(driver, identity), timeout]).finally(() => finished.abort())
+}
+
+/** This retries, because the pool may still hold broken connections. */
+async function pollStatus<Tx>(driver: Driver<Tx, unknown>, { xid, session }: Identity): Promise<Row> {
   for (let delay = 10; ; delay *= 2) {
     const last = delay > 2000
     try {

@@ -43,10 +43,17 @@ export type Work<Tx, Result> = (tx: Tx, first: Row[], finish?: Finish, guard?: G
 /** The SQLSTATEs for a statement outside of a transaction, and in a transaction that has failed. */
 export const [noTransaction, failedTransaction] = ['25P01', '25P02']
 
+/** Returns COMMIT or ROLLBACK if that is the last statement in sql. */
+export const endingOf = (sql: string): string | undefined =>
+  /(?:^|;)\s*(COMMIT|ROLLBACK)[\s;]*$/i.exec(sql)?.[1]?.toUpperCase()
+
 export function endedError(): JetboxError {
   const fix = 'await everything that uses tx, and do not run COMMIT or ROLLBACK on it'
   return Object.assign(new JetboxError(`tx was used after its transaction had ended: ${fix}`), { code: noTransaction })
 }
+
+export const rolledBackError = (): JetboxError =>
+  new JetboxError('the transaction was rolled back: await every nested transaction, and do not end tx yourself')
 
 export function abortedError(): JetboxError {
   const fix = 'rethrow the error, or use a savepoint'
@@ -59,11 +66,16 @@ export function explainEnding(error: unknown): never {
   throw code === failedTransaction ? abortedError() : code === noTransaction ? endedError() : error
 }
 
-/**
- * This statement fails unless a transaction is open and able to commit. A driver that cannot see Postgres's reply to COMMIT
- * sends it after it has revoked tx.
- */
-export const probeSQL = 'SAVEPOINT jetbox_probe'
+/** A setting that is 'yes' only in a transaction that jetbox may commit. Any rollback that undoes a job's answer resets it. */
+export const mayCommit = 'jetbox.may_commit'
+
+export const probeSQL = `SELECT current_setting('${mayCommit}', true) AS ready`
+
+/** Throws unless the result of `probeSQL` allows a commit. A driver without a guard checks this after it has revoked tx. */
+export async function requireReady(probe: PromiseLike<unknown>): Promise<void> {
+  const [row] = (await probe.then(undefined, explainEnding)) as Row[]
+  if (row?.ready !== 'yes') throw rolledBackError()
+}
 
 export const sharedClient = 'concurrent transactions cannot share a single client: give your database library a pool'
 

@@ -2,7 +2,7 @@
 // and the pool has given the client to another caller. The adapters therefore give the library a guarded client, and
 // return the real one to its pool only after `Guard.release`.
 import type { Row } from './database.js'
-import { abortedError, endedError, sharedClient } from './driver.js'
+import { abortedError, endedError, endingOf, rolledBackError, sharedClient } from './driver.js'
 import { JetboxError } from './outcomes.js'
 
 /** The parts of a node-postgres client that the guard uses. */
@@ -16,11 +16,7 @@ export interface Client {
 
 export type ClientOrPool = { connect(): Promise<unknown> }
 
-const ending = /(?:^|;)\s*(COMMIT|ROLLBACK)[\s;]*$/i
 const rollbackToSavepoint = /^\s*ROLLBACK\s+TO\b/i
-
-const rolledBackError = (): Error =>
-  new JetboxError('the transaction was rolled back: await every nested transaction, and do not end tx yourself')
 
 /** Returns a client that sends its statements to `query`. */
 function redirect(real: Client, query: (...args: unknown[]) => unknown): Client {
@@ -106,7 +102,7 @@ export class Guard {
   private query(...args: unknown[]): unknown {
     const statement = args[0] as string | { text?: string; submit?: unknown }
     const { text = '', submit } = typeof statement === 'string' ? { text: statement } : statement
-    const command = ending.exec(text)?.[1]?.toUpperCase()
+    const command = endingOf(text)
     const refusal = this.refusal(command)
     const first = /^BEGIN /i.test(text) && this.first
     this.first = ''

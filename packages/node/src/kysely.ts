@@ -1,7 +1,7 @@
 import { CompiledQuery, type Kysely, type Transaction } from 'kysely'
 import { adapter } from './adapter.js'
 import type { Database, Row } from './database.js'
-import { endedError, explainEnding, probeSQL } from './driver.js'
+import { endedError, probeSQL, requireReady } from './driver.js'
 import type { Pool } from './source.js'
 
 /** The adapter for Kysely. Pass the dialect's pool too, because Kysely does not expose it. */
@@ -28,7 +28,7 @@ export function kysely<Schema>(db: Kysely<Schema>, pool?: Pool): Database<Transa
     })
     try {
       const result = await work(tx).finally(() => ended.add(tx))
-      await query(real, probeSQL, []).catch(explainEnding)
+      await requireReady(query(real, probeSQL, []))
       return result
     } catch (error) {
       await Promise.allSettled([query(real, 'SELECT 1', [])]) // the rollback must not overtake the queued statements

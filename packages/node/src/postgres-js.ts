@@ -3,7 +3,7 @@
 // connection, including the final COMMIT or ROLLBACK.
 import { basename, dirname } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { endedError, explainEnding, probeSQL } from './driver.js'
+import { endedError, probeSQL, requireReady } from './driver.js'
 import type { Source } from './source.js'
 
 type Scope = (work: (sql: Transaction) => Promise<unknown>) => Promise<unknown>
@@ -114,7 +114,7 @@ export function guardPostgresJs(client: PostgresJs): Pick<PostgresJs, 'begin'> {
           const run = async (sql: Transaction): Promise<unknown> => {
             const result = await work(guard(sql))
             ended = true
-            await inTurn(() => sql.unsafe(probeSQL, [], { onexecute }), dispatch).catch(explainEnding)
+            await requireReady(inTurn(() => sql.unsafe(probeSQL, [], { onexecute }), dispatch))
             return result
           }
           client.begin(sql => run(sql).finally(settle)).then(resolve, reject)

@@ -1,6 +1,6 @@
 import { adapter } from './adapter.js'
 import type { Database, Row } from './database.js'
-import { endedError, explainEnding, probeSQL } from './driver.js'
+import { endedError, endingOf, probeSQL, requireReady } from './driver.js'
 import { fromPool, opaque, type Pool } from './source.js'
 
 /** A Prisma client, or the client of an interactive transaction. */
@@ -61,6 +61,36 @@ interface Operation {
 }
 
 /**
+ * Runs work with a tx whose nested transactions fail if they outlive work. Otherwise Prisma 7 loses count of them while it
+ * rolls back, and ends one of them with the COMMIT of the whole transaction.
+ */
+async function runScope<Tx extends object, Result>(
+  tx: Tx,
+  work: (tx: Tx) => Promise<Result>,
+  isOrphaned: () => boolean,
+): Promise<Result> {
+  let finished = false
+  const nest = (inner: unknown, ...options: unknown[]): unknown =>
+    Reflect.apply(Reflect.get(tx, '$transaction') as () => unknown, tx, [
+      typeof inner === 'function'
+        ? (nested: Tx) => runScope(nested, inner as typeof work, () => finished || isOrphaned())
+        : inner,
+      ...options,
+    ])
+  try {
+    const result = await work(
+      new Proxy(tx, {
+        get: (_, name) => (name === '$transaction' && Reflect.get(tx, name) ? nest : Reflect.get(tx, name)),
+      }),
+    )
+    if (isOrphaned()) throw endedError()
+    return result
+  } finally {
+    finished = true
+  }
+}
+
+/**
  * An operation such as a nested write has many statements, and Prisma keeps sending them after a rollback. So the
  * transaction ends only once its running operations have finished, and accepts no new ones in the meantime.
  */
@@ -69,9 +99,11 @@ function transaction<Tx extends Executor, Result>(
   work: (tx: Tx) => Promise<Result>,
 ): Promise<Result> {
   const running = new Set<Promise<unknown>>()
-  let ended = false
+  let [ended, endedByWork] = [false, false]
   async function $allOperations({ args, query }: Operation): Promise<unknown> {
-    if (ended && !(Array.isArray(args) && args[0] === probeSQL)) throw endedError()
+    const text = Array.isArray(args) ? args[0] : (args as { sql?: unknown } | undefined)?.sql
+    if (endedByWork || (ended && text !== probeSQL)) throw endedError()
+    endedByWork = typeof text === 'string' && endingOf(text) !== undefined
     const operation = Promise.resolve(query(args))
     running.add(operation)
     return operation.finally(() => running.delete(operation))
@@ -82,8 +114,8 @@ function transaction<Tx extends Executor, Result>(
   }
   const extensible = client as Prisma<Tx> & { $extends(extension: object): Prisma<Tx> }
   return extensible.$extends({ query: { $allOperations } }).$transaction(async tx => {
-    const result = await work(tx).finally(drain)
-    await tx.$queryRawUnsafe(probeSQL).then(undefined, explainEnding)
+    const result = await runScope(tx, work, () => false).finally(drain)
+    await requireReady(tx.$queryRawUnsafe(probeSQL))
     return result
   }, settings)
 }

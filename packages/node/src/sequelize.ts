@@ -36,7 +36,7 @@ function protect(db: Sequelize, tx: Transaction): Guard {
   const guard = new Guard(real)
   let released: Promise<void> | undefined
   function cleanup(): Promise<void> {
-    internals._clearCls()
+    if (guard.outcome === 'COMMIT') internals._clearCls() // after a handler's own rollback, its implicit queries must fail
     released ??= guard.release().then(() => {
       real.uuid = undefined
       return db.connectionManager.releaseConnection(real)

@@ -1,7 +1,7 @@
 // What the worker finds out about the application's database before it starts the daemon.
 import { setTimeout as sleep } from 'node:timers/promises'
 import { transact } from './commit.js'
-import { ask, type Driver, sharedClient } from './driver.js'
+import { ask, type Driver, mayCommit, sharedClient } from './driver.js'
 import { describe } from './errors.js'
 import type { Logger } from './logger.js'
 import { JetboxError } from './outcomes.js'
@@ -67,7 +67,8 @@ export async function inspect<Tx>(
 
 /** Two transactions that begin together on one client are the same transaction. Other errors say nothing about that. */
 async function refuseSharedClient<Tx>(driver: Driver<Tx, unknown>): Promise<void> {
-  const begin = (): Promise<unknown> => transact(driver, startSQL, async (_, [row]) => row?.xid)
+  const begin = (): Promise<unknown> =>
+    transact(driver, `${startSQL}, set_config('${mayCommit}', 'yes', true) AS ready`, async (_, [row]) => row?.xid)
   const [first, second] = await Promise.allSettled([begin(), begin()])
   if (second.status === 'rejected' && describe(second.reason).message === sharedClient) throw second.reason
   if (first.status === 'fulfilled' && second.status === 'fulfilled' && first.value === second.value)

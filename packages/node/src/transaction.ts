@@ -10,6 +10,7 @@ import {
   type Finish,
   failedTransaction,
   type Guarded,
+  mayCommit,
   noTransaction,
 } from './driver.js'
 import { causes, sqlState } from './errors.js'
@@ -39,7 +40,8 @@ export const startSQL = `SELECT pg_current_xact_id()::text AS xid, current_setti
 const roleSQL = `SELECT set_config('role', $1::text, true) AS role`
 const checkSQL = 'SELECT jetbox.check_transaction($1::text::xid8)::text AS intact'
 const answerSQL = (declined: boolean): string =>
-  `SELECT jetbox.finish_job($1::text::uuid, $2::text, ${declined ? 'jetbox.declined' : ''}($3::text::json))::text AS finished
+  `SELECT jetbox.finish_job($1::text::uuid, $2::text, ${declined ? 'jetbox.declined' : ''}($3::text::json))::text AS finished,
+  set_config('${mayCommit}', 'yes', true) AS ready
   WHERE jetbox.check_transaction($4::text::xid8)`
 const [alreadyEnded, otherTransaction, lockNotAvailable] = ['JB002', 'JB006', '55P03']
 
