@@ -85,6 +85,10 @@ func TestPythonPackage(t *testing.T) {
 	}
 	for _, adapter := range []string{"psycopg", "async-psycopg"} {
 		check(t, adapter, p.application("transactions.py", adapter), roundTrips{withoutResult: 4, withResult: 5}.claims())
+		check(t, adapter, p.application("careless.py", adapter), carelessClaims())
+	}
+	for _, adapter := range []string{"sqlalchemy", "async-sqlalchemy", "asyncpg", "scoped", "async-scoped"} {
+		check(t, adapter, p.application("careless.py", adapter), carelessClaims("real rollbacks"))
 	}
 	check(t, "psycopg", p.application("shop.py", "psycopg"), adapterClaims, packageClaims, claims{
 		"ReactsToSignals": (*deployment).reactsToSignals,
@@ -110,6 +114,9 @@ func TestPythonPackage(t *testing.T) {
 	rules := pythonTransactionClaims("direct", "race", "stray", "kept") // Django's transactions belong to a thread, and have no handle
 	check(t, "django", p.django(python), adapterClaims, rules, features, tasks, claims{"ReloadsChangedCode": (*deployment).reloadsChangedCode})
 	check(t, "django", p.django(python), roundTrips{withoutResult: 4, withResult: 4, inlinesResult: true}.claims())
+	careless := p.django(python)
+	careless.prefix += "careless."
+	check(t, "django", careless, carelessClaims("direct", "background"))
 	t.Run("lts", func(t *testing.T) {
 		t.Parallel()
 		check(t, "django", p.django(ltsPython(t), "--processes", "2"), adapterClaims, rules, tasks)

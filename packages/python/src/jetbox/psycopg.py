@@ -49,6 +49,12 @@ class _Lease:
         return self.connection
 
 
+class _TakenOver(JetboxError):
+    """Stands for the error of jetbox.check_transaction, which cannot run on a connection that has been closed."""
+
+    sqlstate = "JB006"
+
+
 def _blocks(connection: Any) -> tuple[object, ...]:
     return connection._num_transactions, connection._pipeline
 
@@ -95,8 +101,11 @@ def _detach(handle: Any, *, failed: bool) -> None:
         return
     handle.__dict__ = lease.connection.__dict__ | {"_pipeline": None}
     if _blocks(lease.connection) != lease.blocks:  # whoever leaves such a block later would reach the connection
+        taken_over = lease.connection.pgconn.transaction_status == TransactionStatus.IDLE
         if lease.discard:  # otherwise the connection belongs to a test
             lease.connection.pgconn.finish()
+        if taken_over:
+            raise _TakenOver(TAKEN_OVER)
         if not failed:
             raise JetboxError(UNFINISHED)
 
