@@ -41,7 +41,7 @@ var layers = map[string]string{
 	"outbox/internal/route":        "",
 	"outbox/internal/schedules":    "",
 	"outbox/internal/subscription": "metrics",
-	"outbox/internal/turns":        "declared read records",
+	"outbox/internal/turns":        "declared postgres read records",
 }
 
 // The test opens the source files itself, so that a new import invalidates the test cache.

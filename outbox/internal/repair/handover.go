@@ -35,7 +35,7 @@ func (c *Comparison) catchUp(ctx context.Context, of confirmed, stream *jetstrea
 		return false, fmt.Errorf("find the last settled batch: %w", err)
 	}
 	for range maxRounds {
-		entries, err := database.Collect[entry](ctx, c.Conn, "read the ledger", entriesSQL, of.Stream, of.UpTo, time.Duration(0), c.Moves, of.Filters)
+		entries, err := database.Collect[entry](ctx, c.Conn, "read the ledger", entriesSQL, of.Stream, of.UpTo, time.Duration(0), c.Moves, patternOf(of.Filters))
 		if entries = slices.DeleteFunc(entries, func(e entry) bool { return e.Seq > last }); err != nil || len(entries) == 0 {
 			return true, err
 		}
