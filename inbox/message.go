@@ -14,6 +14,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/call"
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/internal/enqueue"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
@@ -37,6 +38,8 @@ type Message[T any] struct {
 	// ExpiresAt is the time after which no attempt starts, or zero. It is also in the header Job-Expires-At, so a job that is enqueued
 	// with all of these Headers expires at the same time.
 	ExpiresAt time.Time
+	// Priority is the value of the header Job-Priority, or zero if that header is missing or invalid.
+	Priority int
 
 	consumer string
 }
@@ -53,6 +56,7 @@ func newMessage[T any](d *delivery.Delivery) (Message[T], error) {
 		ID: d.Env.ID, Subject: d.Subject(), Key: d.Env.Key, Headers: http.Header(d.Env.Headers).Clone(),
 		ContentType: p.ContentType, Payload: payload,
 		Attempt: d.Attempt, Cursor: d.Cursor, StoredAt: d.Meta.Timestamp, EnqueuedAt: d.DueAt(), ExpiresAt: d.ExpiresAt(), consumer: d.Worker(),
+		Priority: enqueue.ParsePriority(d.Env.Headers.Get(enqueue.PriorityHeader)),
 	}, err
 }
 

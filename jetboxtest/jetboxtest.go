@@ -40,6 +40,7 @@ type Message[T any] struct {
 	RunAt   time.Time // zero unless the message is scheduled
 
 	ExpiresAt time.Time // zero unless the message has an expiry time
+	Priority  int
 }
 
 // Enqueued returns the messages of subject that are visible in db and have not been processed yet, including scheduled ones. They
@@ -53,7 +54,7 @@ func Enqueued[T any](t testing.TB, db DB, subject jetbox.Subject[T]) []Message[T
 		if r.Subject != string(subject) {
 			continue
 		}
-		m := Message[T]{ID: r.ID, Key: r.Key, Headers: r.Headers}
+		m := Message[T]{ID: r.ID, Key: r.Key, Headers: r.Headers, Priority: r.priority()}
 		if r.RunAt != nil {
 			m.RunAt = *r.RunAt
 		}
@@ -105,7 +106,7 @@ const maxMessages = 10_000
 // the last message of a batch. It returns their results in the order in which they ran.
 //
 // Messages run one at a time, in the order of the outbox, and those with the same unique key are merged. A failed message is
-// retried immediately until it succeeds or becomes a dead letter. Concurrency limits and rate limits do not apply, and a dead
+// retried immediately until it succeeds or becomes a dead letter. Limits and priorities do not apply, and a dead
 // letter does not block its key.
 func Run(t testing.TB, db DB, opts Options, handlers ...inbox.Handler) []Result {
 	t.Helper()

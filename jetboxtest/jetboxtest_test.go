@@ -278,3 +278,20 @@ func TestRun_ExpiresALateJobWithoutItsNextStep(t *testing.T) {
 	results := jetboxtest.Run(t, tx, jetboxtest.Options{}, inbox.HandleTx(string(first), double).Then(string(second)), inbox.HandleTx(string(second), double))
 	want(t, results, "jobs.first expired 1", "jobs.first done 1 4", "jobs.second done 1 8")
 }
+
+func TestRun_GivesAMergedJobAndItsNextStepTheHighestPriority(t *testing.T) {
+	t.Parallel()
+	tx := begin(t)
+	for _, priority := range []int{-3, 8, 0} {
+		enqueue(t, tx, jetbox.Message{Subject: string(first), Payload: 1, UniqueKey: "u", Priority: priority})
+	}
+	if got := jetboxtest.Enqueued(t, tx, first)[0].Priority; got != -3 {
+		t.Errorf("Priority = %d, want -3", got)
+	}
+	priority := func(_ context.Context, _ pgx.Tx, m inbox.Message[int]) (int, error) { return m.Priority, nil }
+	results := jetboxtest.Run(t, tx, jetboxtest.Options{}, inbox.HandleTx(string(first), priority).Then(string(second)), inbox.HandleTx(string(second), priority))
+	want(t, results, "jobs.first done 1 8", "jobs.second done 1 8")
+	if _, err := jetbox.Enqueue(t.Context(), tx, jetbox.Message{Subject: string(first), Payload: 1, Priority: 101}); err == nil {
+		t.Error("Enqueue accepted the priority 101")
+	}
+}

@@ -3,6 +3,7 @@ package jetboxtest
 import (
 	"context"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/google/uuid"
@@ -10,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/enqueue"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
@@ -85,16 +87,22 @@ func byUniqueKey(rows []row) (groups []group) {
 	return groups
 }
 
-// target returns the message that runs on behalf of the whole group.
+// target returns the message that runs on behalf of the whole group. It has the highest priority of the group.
 func (g group) target() row {
-	target := g[0]
+	target, priority := g[0], g[0].priority()
 	for _, r := range g[1:] {
+		priority = max(priority, r.priority())
 		if r.Replaces {
 			target.Headers, target.Body, target.ContentType = r.Headers, r.Body, r.ContentType
 		}
 	}
+	if priority != target.priority() {
+		target.Headers = enqueue.WithHeader(target.Headers, enqueue.PriorityHeader, strconv.Itoa(priority))
+	}
 	return target
 }
+
+func (r row) priority() int { return enqueue.ParsePriority(r.Headers[enqueue.PriorityHeader]) }
 
 func (r row) message() *nats.Msg {
 	e := wire.Envelope{ID: r.ID, Key: r.Key, ContentType: r.ContentType, Headers: nats.Header{}}

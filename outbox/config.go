@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -17,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/jetboxhq/jetbox/internal/enqueue"
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
@@ -99,6 +101,10 @@ func (c RelayConfig) withDefaults() RelayConfig {
 		c.Streams = []jetstream.StreamConfig{streams.Default()}
 	}
 	c.Streams = c.withImports()
+	c.Repeat = slices.Clone(c.Repeat)
+	for i, r := range c.Repeat {
+		c.Repeat[i].Headers = enqueue.WithPriority(r.Headers, r.Priority)
+	}
 	c.Program = cmp.Or(c.Program, "worker")
 	if c.Fallback {
 		c.Program = fallbackProgram
@@ -144,6 +150,8 @@ type Repeat struct {
 	Headers  map[string]string
 	Payload  json.RawMessage // empty means {}
 	Queue    bool            // run even if the previous run has not finished; by default, the run is skipped
+	// Priority is the priority of each run, as in jetbox.Message. The relay stores it in the header Job-Priority.
+	Priority int `json:"-"`
 }
 
 // Rule sets the ordering and limits for messages whose subject matches Pattern. If several patterns match, the longest

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox"
+	"github.com/jetboxhq/jetbox/internal/enqueue"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
@@ -96,6 +97,7 @@ func Enqueued(ctx context.Context, tx pgx.Tx) ([]Message, error) {
 func scanMessage(row pgx.CollectableRow) (m Message, err error) {
 	var payload json.RawMessage
 	err = row.Scan(&m.ID, &m.Subject, &m.Key, &m.Headers, &payload, &m.Bytes, &m.ContentType, &m.UniqueKey, &m.Wait, &m.LongestWait)
+	m.Priority = enqueue.ParsePriority(m.Headers[enqueue.PriorityHeader])
 	if payload != nil {
 		m.Payload = payload
 	}

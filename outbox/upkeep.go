@@ -56,6 +56,7 @@ func (u *upkeep) duties() []*duty {
 		{name: "check for lost messages", every: lookEvery, atRest: time.Minute, do: u.lookForLosses, last: began},
 		{name: "record expired jobs", every: lookEvery, atRest: time.Minute, do: u.eachStream(u.endDropped), last: began},
 		{name: "look for subjects without a handler", every: lookEvery, atRest: time.Minute, do: u.eachStream(u.noteUnhandled), last: began},
+		{name: "report priorities without a limit", every: lookEvery, do: u.eachStream(u.reportPriorities), last: began},
 		{name: "release the limits of paused queues", every: lookEvery, atRest: time.Minute, do: (&turns.PausedQueues{Conn: u.conn}).Release, last: began},
 		{name: "record the backlog", every: lookEvery, do: (&backlogSampler{upkeep: u}).sample, last: began},
 		{name: "retry the jobs without a stream", every: time.Hour, do: u.retryStreamless},

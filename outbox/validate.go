@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/jetboxhq/jetbox/internal/cron"
+	"github.com/jetboxhq/jetbox/internal/enqueue"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
@@ -52,7 +53,7 @@ func (c RelayConfig) checkSchedule(r Repeat) error {
 		return errors.New("the payload is not valid JSON")
 	}
 	_, err := cron.Parse(r.Cron, cmp.Or(r.TimeZone, "UTC"))
-	err = cmp.Or(err, wire.CheckSubject(r.Subject), wire.CheckKeys(r.Key, ""))
+	err = cmp.Or(err, wire.CheckSubject(r.Subject), wire.CheckKeys(r.Key, ""), enqueue.CheckPriority(r.Priority))
 	for name, value := range r.Headers {
 		err = cmp.Or(err, wire.CheckHeader(name, value))
 	}

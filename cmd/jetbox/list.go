@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 
@@ -48,7 +49,7 @@ func (c listCommand) Run(ctx context.Context, w console) error {
 			}
 		}
 		if len(jobs) > 0 || page.Next == "" {
-			err = show(c.outputFlags, w, "ID\tSUBJECT\tKEY\tSTATUS\tENQUEUED\tATTEMPTS\tERROR\tPAYLOAD", jobs, jobRow)
+			err = c.print(w, jobs)
 		}
 		if page.Next != "" {
 			_, _ = fmt.Fprintf(w.stderr, "found %s%s, and there may be more. To continue, repeat the command with --cursor %s or with --all\n",
@@ -58,6 +59,15 @@ func (c listCommand) Run(ctx context.Context, w console) error {
 	})
 }
 
+// print adds a column for the priority only if a job has one.
+func (c listCommand) print(w console, jobs []message.ListedJob) error {
+	const columns = "ID\tSUBJECT\tKEY\tSTATUS\tENQUEUED\tATTEMPTS\t"
+	if !slices.ContainsFunc(jobs, func(j message.ListedJob) bool { return j.Priority != 0 }) {
+		return show(c.outputFlags, w, columns+"ERROR\tPAYLOAD", jobs, func(j message.ListedJob) string { return jobRow(j, "") })
+	}
+	return show(c.outputFlags, w, columns+"PRIORITY\tERROR\tPAYLOAD", jobs, func(j message.ListedJob) string { return jobRow(j, strconv.Itoa(j.Priority)+"\t") })
+}
+
 func searched(page message.Found) string {
 	if page.Back.IsZero() {
 		return ""
@@ -65,13 +75,13 @@ func searched(page message.Found) string {
 	return " going back to " + clock(&page.Back)
 }
 
-func jobRow(j message.ListedJob) string {
+func jobRow(j message.ListedJob, priorityCell string) string {
 	attempts := strconv.Itoa(j.Attempts)
 	if j.Attempts == 0 && (j.State == jobfilter.Done || j.State == jobfilter.Cancelled) { // earlier releases did not keep the count
 		attempts = "-"
 	}
-	return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s", j.ID, harmless(j.Subject), harmless(j.Key), j.State, clock(&j.EnqueuedAt), attempts, harmless(j.Error),
-		harmless(j.Preview))
+	return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%s\t%s%s\t%s", j.ID, harmless(j.Subject), harmless(j.Key), j.State, clock(&j.EnqueuedAt), attempts, priorityCell,
+		harmless(j.Error), harmless(j.Preview))
 }
 
 type errorsCommand struct {

@@ -38,6 +38,9 @@ func (c showCommand) Run(ctx context.Context, w console) error {
 		if status.Status == message.Unknown {
 			return fmt.Errorf("no job has the ID %s, or the job is so old that its records have been deleted", c.ID)
 		}
+		if len(story) > 0 {
+			story[0].Priority = status.Priority
+		}
 		if !c.JSON {
 			state := status.State
 			if status.Declined {

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/cron"
+	"github.com/jetboxhq/jetbox/internal/enqueue"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wire"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -154,6 +155,7 @@ type Schedule struct {
 	Key      string            `yaml:"key"`
 	Headers  map[string]string `yaml:"headers"`
 	Overlap  string            `yaml:"overlap" words:"skip queue"`
+	Priority int               `yaml:"priority"`
 }
 
 var scheduleName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,99}$`)
@@ -161,6 +163,8 @@ var scheduleName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,99}$`)
 func (s Schedule) check(wrong note) {
 	wrong(!scheduleName.MatchString(s.Name), "name %q must be 1 to 100 letters, digits, dots, dashes and underscores", s.Name)
 	_, err := cron.Parse(s.Cron, s.zone())
+	wrong(err != nil, "%w", err)
+	err = enqueue.CheckPriority(s.Priority)
 	wrong(err != nil, "%w", err)
 	wrong(wire.CheckSubject(s.Subject) != nil, "subject %q is not a valid subject, such as jobs.report", s.Subject)
 	wrong(s.Payload != "" && !json.Valid([]byte(s.Payload)), `payload is not JSON: write it in quotes, such as '{"days": 1}'`)
@@ -173,7 +177,7 @@ func (f File) Repeat() (list []outbox.Repeat) {
 	for _, s := range f.Schedules {
 		list = append(list, outbox.Repeat{
 			Name: s.Name, Cron: s.Cron, TimeZone: s.zone(), Subject: s.Subject, Payload: json.RawMessage(s.Payload),
-			Key: s.Key, Headers: s.Headers, Queue: s.Overlap == "queue",
+			Key: s.Key, Headers: s.Headers, Queue: s.Overlap == "queue", Priority: s.Priority,
 		})
 	}
 	return list

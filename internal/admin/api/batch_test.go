@@ -66,3 +66,23 @@ func TestGet_TellsWhichJobThisOneCameFromIfAsked(t *testing.T) {
 		}
 	}
 }
+
+func TestPriority_IsAcceptedAndReported(t *testing.T) {
+	t.Parallel()
+	s := open(t)
+	for path, body := range map[string]string{
+		"/jobs":    `{"subject": "jobs.a", "payload": 1, "priority": 7}`,
+		"/batches": `{"jobs": [{"subject": "jobs.a", "payload": 1, "priority": 7}], "last": {"subject": "jobs.l", "payload": {}, "priority": 7}}`,
+	} {
+		created := s.do("POST", path, body)
+		if read := s.do("GET", "/jobs/"+created.field("id"), ""); !strings.Contains(created.body, `"priority":7`) || !strings.Contains(read.body, `"priority":7`) {
+			t.Errorf("POST %s = %s, and GET = %s, want the priority in both", path, created.body, read.body)
+		}
+		if got := s.do("POST", path, strings.ReplaceAll(body, "7", "101")); got.code != http.StatusUnprocessableEntity || !strings.Contains(got.body, "-100 to 100") {
+			t.Errorf("POST %s with the priority 101 = %d %s, want a refusal", path, got.code, got.body)
+		}
+	}
+	if got := s.do("GET", "/jobs", ""); strings.Count(got.body, `"priority":7`) != 3 {
+		t.Errorf("GET /jobs = %s, want three jobs with their priority", got.body)
+	}
+}

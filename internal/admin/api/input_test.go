@@ -53,7 +53,7 @@ func badBodies() map[string]badInput {
 		"very deep":               {"POST", "/jobs", with(deep(100_000)), nil, 400, "is nested more than 5000 levels deep"},
 		"unknown member":          {"POST", "/jobs", `{"payload": 1, "hunter2": 1}`, nil, 400, "a field is unknown; the valid fields are subject"},
 		"other case":              {"POST", "/jobs", `{"Subject": "jobs.a", "payload": 1}`, nil, 400, "Subject is unknown"},
-		"another system's member": {"POST", "/jobs", `{"payload": 1, "priority": 5}`, nil, 400, "priority is unknown; the valid fields are subject"},
+		"another system's member": {"POST", "/jobs", `{"payload": 1, "lifo": true}`, nil, 400, "lifo is unknown; the valid fields are subject"},
 		"trailing comma":          {"POST", "/jobs", "{\n\"subject\": \"jobs.a\",\n\"payload\": 1,\n}", nil, 400, "line 3: invalid JSON at column 13"},
 		"comma in a list":         {"POST", "/jobs", with("[1, 2, ]"), nil, 400, "line 1: invalid JSON at column 39"},
 		"missing comma":           {"POST", "/jobs", "{\"subject\": \"jobs.a\"\n\"payload\": 1}", nil, 400, "line 2: invalid JSON at column 1"},

@@ -2,6 +2,7 @@ package api
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -22,6 +23,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/enqueue"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/internal/wire"
@@ -46,6 +48,7 @@ type BatchJob struct {
 	LongestWait span    `json:"longest_wait,omitempty" example:"5m" doc:"Enables debouncing: each later job replaces the payload and restarts the wait. This field limits the total wait, measured from the first job."`
 
 	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"No attempt starts after this time, and the job then ends as expired. It cannot be combined with unique_key."`
+	Priority  int        `json:"priority,omitempty" minimum:"-100" maximum:"100" doc:"Of the jobs that wait for the same limit, the job with the highest priority starts next. The default is 0."`
 }
 
 // Batch is the body of POST /batches.
@@ -60,6 +63,8 @@ type LastJob struct {
 	Payload object  `json:"payload" doc:"A JSON object. jetbox adds a field named batch with the counts total, done, dead, cancelled and expired"`
 	Key     string  `json:"key,omitempty" maxLength:"200"`
 	Headers headers `json:"headers,omitempty"`
+
+	Priority int `json:"priority,omitempty" minimum:"-100" maximum:"100"`
 }
 
 // object is a JSON object that is preserved byte for byte. Postgres rejects other JSON values.
@@ -97,6 +102,7 @@ func (a *API) create(ctx context.Context, in *KeyInput) (*createOutput, error) {
 		return nil, err
 	}
 	s := message.Status{ID: outbox.NewID(time.Now()), State: jobfilter.Waiting, Status: message.Queued, Subject: &msg.Subject, RunAt: job.RunAt}
+	s.Priority = cmp.Or(msg.Priority, enqueue.ParsePriority(msg.Headers[enqueue.PriorityHeader]))
 	if job.RunAt != nil {
 		s.ID, s.State, s.Status = outbox.ScheduledID(*job.RunAt), jobfilter.Scheduled, message.Scheduled
 	}
@@ -146,7 +152,7 @@ func (a *API) createBatch(ctx context.Context, in *createBatchInput) (*createOut
 			return nil, err
 		}
 	}
-	l := BatchJob{Subject: b.Last.Subject, Payload: value(b.Last.Payload.RawMessage), Key: b.Last.Key, Headers: b.Last.Headers}
+	l := BatchJob{Subject: b.Last.Subject, Payload: value(b.Last.Payload.RawMessage), Key: b.Last.Key, Headers: b.Last.Headers, Priority: b.Last.Priority}
 	last, err := a.messageOf(l, "/last")
 	if err != nil {
 		return nil, err
@@ -174,7 +180,7 @@ func (a *API) createBatch(ctx context.Context, in *createBatchInput) (*createOut
 func (a *API) messageOf(j BatchJob, place string) (outbox.Message, error) {
 	m := outbox.Message{
 		Subject: a.cfg.DefaultSubject, Payload: json.RawMessage(j.Payload), Key: j.Key, Headers: j.Headers,
-		Wait: time.Duration(j.Wait), LongestWait: time.Duration(j.LongestWait),
+		Wait: time.Duration(j.Wait), LongestWait: time.Duration(j.LongestWait), Priority: j.Priority,
 	}
 	if j.Subject != nil {
 		m.Subject = *j.Subject
@@ -198,6 +204,8 @@ func (a *API) messageOf(j BatchJob, place string) (outbox.Message, error) {
 		return wrong("payload", "is required, but may be null")
 	case m.Subject == "":
 		return wrong("subject", "is required, because this API has no default subject")
+	case enqueue.CheckPriority(m.Priority) != nil:
+		return wrong("priority", "must be from -100 to 100")
 	case j.UniqueKey != nil && m.UniqueKey == "":
 		return wrong("unique_key", "must not be empty: omit it if the job is not unique")
 	}

@@ -95,6 +95,7 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	b.Queue(transactionsSQL, oldTransaction).Query(into(&f.Transactions))
 	b.Queue(imminentSQL).Query(into(&f.imminent))
 	b.Queue(reservedSQL, maxSubjects).Query(into(&f.reserved))
+	b.Queue(ignoredPrioritiesSQL).Query(into(&f.ignored))
 	b.Queue(locksSQL).Query(into(&f.Locks))
 	b.Queue(heldKeysSQL).Query(into(&f.Held))
 	b.Queue(unconsumedSQL, lasting).Query(into(&f.Unconsumed))

@@ -59,8 +59,9 @@ type Facts struct {
 	Streams  []Stream
 	imminent []Untaken  // the rows of imminentSQL
 	reserved []reserved // the rows of reservedSQL
-	past     []string   // the names of streams that are no longer declared
-	current  []string   // the names of the streams that the latest leader has declared
+	ignored  []ignoredPriority
+	past     []string // the names of streams that are no longer declared
+	current  []string // the names of the streams that the latest leader has declared
 }
 
 // Limits for counting, and thresholds for reporting a problem.

@@ -27,16 +27,23 @@ type Listed struct {
 
 const previewsSQL = `SELECT message_id, ` + deadletter.PreviewSQL + ` FROM jetbox.current_copy($1, $2)`
 
-// addPreviews sets the Preview of jobs, unless the database role may not read payloads.
-func addPreviews(ctx context.Context, tx pgx.Tx, jobs []Listed) error {
+// addDetails sets the Priority of jobs. If previews is true, it also sets their Preview, unless the database role may not read payloads.
+func addDetails(ctx context.Context, tx pgx.Tx, jobs []Listed, previews bool) error {
 	ids, fromID := make([]uuid.UUID, len(jobs)), int64(math.MaxInt64)
 	for i, l := range jobs {
 		ids[i], fromID = l.ID, min(fromID, l.outboxID)
 	}
+	priorities, err := readPriorities(ctx, tx, ids, fromID)
+	for i, l := range jobs {
+		jobs[i].Priority = priorities[l.ID]
+	}
+	if err != nil || !previews {
+		return err
+	}
 	var id uuid.UUID
 	var preview string
 	rows, _ := tx.Query(ctx, previewsSQL, ids, fromID) // ForEachRow returns the error
-	_, err := pgx.ForEachRow(rows, []any{&id, &preview}, func() error { jobs[slices.Index(ids, id)].Preview = preview; return nil })
+	_, err = pgx.ForEachRow(rows, []any{&id, &preview}, func() error { jobs[slices.Index(ids, id)].Preview = preview; return nil })
 	return err
 }
 
@@ -60,6 +67,7 @@ type ListedJob struct {
 	RunAt      *time.Time `json:"run_at,omitempty" doc:"When the job is due, if that is known"`
 	State      string     `json:"state" enum:"scheduled,waiting,running,retrying,done,dead,cancelled,merged,expired,published" doc:"The job's state, as used by the status filter"`
 	Preview    string     `json:"preview,omitempty" doc:"The beginning of a JSON payload, if the client may read payloads"`
+	Priority   int        `json:"priority,omitempty" doc:"Omitted if it is 0"`
 }
 
 // candidate is a job that may belong in a list.
@@ -105,6 +113,7 @@ func (q query) describe(ctx context.Context, tx pgx.Tx, candidates []candidate, 
 // Job converts l to the form that the CLI and the jobs API return.
 func (l Listed) Job() ListedJob {
 	j := ListedJob{ID: l.ID, Subject: value(l.Subject), Key: l.Key, Status: l.State, State: l.State, EnqueuedAt: l.EnqueuedAt, Attempts: value(l.Attempts), Error: l.latestError(), Preview: l.Preview}
+	j.Priority = l.Priority
 	if l.State == jobfilter.Published {
 		j.Status = jobfilter.Waiting
 	}

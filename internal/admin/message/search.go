@@ -83,10 +83,9 @@ func Find(ctx context.Context, db database.DB, req Search) (f Found, err error) 
 		if err := s.scanCandidates(ctx); err != nil {
 			return err
 		}
-		if f.Messages = s.jobs; req.Previews {
-			if err := addPreviews(ctx, tx, s.jobs); err != nil {
-				return err
-			}
+		f.Messages = s.jobs
+		if err := addDetails(ctx, tx, s.jobs, req.Previews); err != nil {
+			return err
 		}
 		f.Next, f.Back, err = s.position(ctx)
 		return err

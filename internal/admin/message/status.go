@@ -55,6 +55,7 @@ type Status struct {
 	Errors    []deadletter.Attempt `json:"errors,omitempty" doc:"The failed attempts, oldest first. A finished job keeps the first and the last nine. Attempt 0 means that the handler was busy, and does not count as a failure"`
 	Attempts  *int                 `json:"attempts,omitempty" doc:"The number of failed attempts so far"`
 	RunAt     *time.Time           `json:"run_at,omitempty" doc:"When the first or next attempt is due"`
+	Priority  int                  `json:"priority,omitempty" db:"-" doc:"Omitted if it is 0, or if the job has finished and its row in the outbox has been deleted"`
 	ChangedAt *time.Time           `json:"changed_at,omitempty"`
 	WaitsFor  *string              `json:"-"` // not encoded, because Next reports the same information
 	Running   *Running             `json:"running,omitempty" doc:"The worker that is running the job, if the attempt has taken more than a second"`
@@ -149,7 +150,8 @@ func ReadStatus(ctx context.Context, db database.DB, id uuid.UUID) (Status, erro
 		return Status{}, err
 	}
 	s := list[0]
-	if s.InBatch {
+	priorities, err := readPriorities(ctx, db, []uuid.UUID{s.ID}, 0)
+	if s.Priority = priorities[s.ID]; err == nil && s.InBatch {
 		s.Kin, err = readBatches(ctx, db, s.ID)
 	}
 	return s, err

@@ -57,6 +57,8 @@ type Moment struct {
 	Other   *uuid.UUID      `json:"other,omitempty"`      // the related message, if any
 	Log     string          `json:"log,omitempty" db:"-"` // the handler's log output
 
+	Priority int `json:"priority,omitempty" db:"-"` // the message's priority, which jetbox show adds to the first event
+
 	consumer string // the consumer that ran the message
 }
 
@@ -71,6 +73,9 @@ func (m Moment) String() string {
 	}
 	if m.Other != nil {
 		text += " " + m.Other.String()
+	}
+	if m.Priority != 0 {
+		text += fmt.Sprintf(", priority %d", m.Priority)
 	}
 	return text
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -31,6 +32,8 @@ type Stream struct {
 	Refusal    atomic.Pointer[Refusal]   // set while messages with a turn are waiting for the stream to accept their subject
 	Sent       atomic.Pointer[Sent]      // how far messages have been published, which may be further than the ledger says
 	Refilled   atomic.Pointer[time.Time] // when jobs from the reserve were last published, or nil
+
+	Prioritized sync.Map // its keys are the subjects of the jobs with a priority that were read since the last report
 
 	stop atomic.Pointer[context.CancelCauseFunc] // cancels the running pipeline, if any
 }
