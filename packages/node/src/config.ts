@@ -1,4 +1,5 @@
 import { JetboxError } from './outcomes.js'
+import { priorityHeaders } from './priority.js'
 import type { Definition, Rule } from './types.js'
 
 type Section = Record<string, unknown>
@@ -8,6 +9,13 @@ export interface Config extends Section {
   subjects?: Section[]
   schedules?: Section[]
   worker?: Section & { handlers?: Section[] }
+}
+
+/** The options of `new Jetbox()` that can contain rules. */
+interface Shared {
+  groups?: Record<string, Rule>
+  limit?: Rule['limit']
+  config?: Config
 }
 
 /** Returns the concurrency of each queue. Only the queues in `selection` share the total, or all if it is empty. */
@@ -27,12 +35,9 @@ export function divide<Tx>(
 }
 
 /** Translates the jobs to the daemon's configuration, and adds them to the user's. The daemon validates it. */
-export function configure<Tx>(
-  jobs: Definition<Tx>[],
-  groups: Record<string, Rule>,
-  calls: Record<string, number>,
-  config: Config | undefined,
-): Config {
+export function configure<Tx>(jobs: Definition<Tx>[], calls: Record<string, number>, shared: Shared): Config {
+  const { config } = shared
+  checkGroups(jobs, shared.groups ?? {})
   const handlers = jobs.map(({ subject, options, transactional }) => ({
     subject,
     answers: transactional ? 'in_transaction' : undefined,
@@ -49,12 +54,18 @@ export function configure<Tx>(
   }))
   const schedules = jobs
     .filter(({ options }) => options.cron !== undefined)
-    .map(({ name, subject, options }) => ({ name, subject, cron: options.cron, time_zone: options.timeZone }))
+    .map(({ name, subject, options }) => ({
+      name,
+      subject,
+      cron: options.cron,
+      time_zone: options.timeZone,
+      headers: priorityHeaders(options.priority),
+    }))
   const named = Object.keys(calls).filter(queue => queue !== 'default')
 
   return {
     ...config,
-    subjects: [...rules(jobs, groups), ...(config?.subjects ?? [])],
+    subjects: rules(jobs, shared).map(({ entry }) => entry),
     schedules: [...schedules, ...(config?.schedules ?? [])],
     worker: {
       calls: calls.default,
@@ -67,7 +78,7 @@ export function configure<Tx>(
 
 const hasRule = ({ ordered, skipDead, fair, limit }: Rule): boolean => Boolean(ordered || skipDead || fair || limit)
 
-function rules<Tx>(jobs: Definition<Tx>[], groups: Record<string, Rule>): Section[] {
+function checkGroups<Tx>(jobs: Definition<Tx>[], groups: Record<string, Rule>): void {
   const own = jobs.filter(job => hasRule(job.options))
   for (const group of Object.keys(groups)) {
     const isMember = (name: string): boolean => name.startsWith(`${group}.`)
@@ -82,10 +93,44 @@ function rules<Tx>(jobs: Definition<Tx>[], groups: Record<string, Rule>): Sectio
       )
     }
   }
+}
+
+/** Returns the entries of the section `subjects`, each with the change that would give it a limit. */
+function rules<Tx>(jobs: Definition<Tx>[], { groups = {}, limit, config }: Shared): { entry: Section; fix: string }[] {
   return [
-    ...own.map(job => rule(job.subject, job.options)),
-    ...Object.entries(groups).map(([group, options]) => rule(`jobs.${group}.>`, options)),
+    ...jobs
+      .filter(job => hasRule(job.options))
+      .map(job => ({ entry: rule(job.subject, job.options), fix: addLimit('the options of the job') })),
+    ...Object.entries(groups).map(([group, options]) => ({
+      entry: rule(`jobs.${group}.>`, options),
+      fix: addLimit(`the group ${group}`),
+    })),
+    ...(limit ? [{ entry: rule('jobs.>', { limit }), fix: addLimit('new Jetbox()') }] : []),
+    ...(config?.subjects ?? []).map(entry => ({
+      entry,
+      fix: `add at_once: 16 to ${entry.subject} in config.subjects`,
+    })),
   ]
+}
+
+const addLimit = (place: string): string => `add limit: { atOnce: 16 } to ${place}`
+
+/** Returns the change that gives a job a limit for its priorities, or undefined if it has such a limit. */
+export function missingLimit<Tx>(job: Definition<Tx>, shared: Shared): string | undefined {
+  // As in the daemon, the longest pattern applies, and then the one with the fewest wildcards.
+  const literal = (pattern: string): number => pattern.replace(/[*>]/g, '').length
+  const [applies] = rules([job], shared)
+    .map(each => ({ ...each, pattern: String(each.entry.subject) }))
+    .filter(({ pattern }) => matches(pattern, job.subject))
+    .sort((a, b) => b.pattern.length - a.pattern.length || literal(b.pattern) - literal(a.pattern))
+  if (!applies) return addLimit('new Jetbox()')
+  return applies.entry.at_once || applies.entry.per_second ? undefined : applies.fix
+}
+
+function matches(pattern: string, subject: string): boolean {
+  const [wanted, parts] = [pattern.split('.'), subject.split('.')]
+  const fits = wanted.at(-1) === '>' ? parts.length >= wanted.length : parts.length === wanted.length
+  return fits && wanted.every((part, i) => part === '*' || part === '>' || part === parts[i])
 }
 
 const rule = (subject: string, { ordered, skipDead, fair, limit }: Rule): Section => ({

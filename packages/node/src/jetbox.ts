@@ -1,3 +1,4 @@
+import { missingLimit } from './config.js'
 import { query } from './database.js'
 import { warn, warnOnce } from './errors.js'
 import { type DeclaredJob, Job } from './job.js'
@@ -6,6 +7,7 @@ import { toLogger } from './logger.js'
 import type { Middleware } from './middleware.js'
 import { checkJetboxOptions, checkJobOptions, checkOptions, jobOptions, mergeOptions } from './options.js'
 import { type Declined, JetboxError } from './outcomes.js'
+import { checkPriority } from './priority.js'
 import { Producer } from './producer.js'
 import type { Schema } from './schema.js'
 import type { ConstructorOptions } from './settings.js'
@@ -30,13 +32,15 @@ export class Jetbox<Tx extends Db, Db = Tx> {
   private readonly declared = new Set<string>()
   private readonly jobs = new Map<string, Definition<Tx>>()
   private readonly middleware: Middleware<Tx>[] = []
+  /** By subject. A job that is only declared has no entry, because the worker may define its limit. */
+  private readonly missingLimits = new Map<string, string | undefined>()
   private readonly producer: Producer<Db>
   private readonly tests: TestRunner<Tx, Db>
   private worker: { stopping: AbortController; exited: Promise<void> } | undefined
 
   constructor(private readonly options: ConstructorOptions<Tx, Db>) {
     checkJetboxOptions(options)
-    this.producer = new Producer(options.db, this.middleware)
+    this.producer = new Producer(options.db, this.middleware, this.missingLimits)
     this.tests = new TestRunner(options.db, this.jobs, this.middleware)
   }
 
@@ -51,6 +55,7 @@ export class Jetbox<Tx extends Db, Db = Tx> {
     const subject = subjectOf(name)
     if (this.declared.has(name) || this.jobs.has(subject)) throw definedTwice(name)
     checkOptions(`job ${name}`, options, jobOptions)
+    checkPriority(`job ${name}`, options?.priority)
     this.declared.add(name)
     return new Job({ name, subject, options: options as Definition<Tx>['options'] }, this.producer)
   }
@@ -106,8 +111,24 @@ export class Jetbox<Tx extends Db, Db = Tx> {
     const options = declared ? mergeOptions(declared.options, given as typeof declared.options) : given
     const definition = { name, subject, transactional, options, handler } as Definition<Tx>
     checkJobOptions(name, definition.options)
+    this.checkPriorities(definition, declared)
     this.jobs.set(subject, definition)
     return new Job(definition, this.producer)
+  }
+
+  private checkPriorities(job: Definition<Tx>, declared: PreparedJob['kind'] | undefined): void {
+    const { priority, next, onDeclined, onDead } = job.options ?? {}
+    if (declared && declared.options.priority !== priority) {
+      throw new JetboxError(`job ${job.name}: priority applies when a job is enqueued: move it to declare()`)
+    }
+    const fix = missingLimit({ ...job, options: job.options ?? {} }, this.options)
+    checkPriority(`job ${job.name}`, priority, fix)
+    this.missingLimits.set(job.subject, fix)
+    for (const step of [next, onDeclined, onDead]) {
+      const kind = step instanceof Job ? step.prepare(null).kind : undefined
+      if (!kind?.options?.priority || kind.options.priority === priority) continue
+      warn(`job ${kind.name} inherits its priority when it follows job ${job.name}: give both the same priority`)
+    }
   }
 
   /** Adds middleware around enqueueing and running. The first one is the outermost. */

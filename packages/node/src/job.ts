@@ -32,7 +32,7 @@ export class Job<Payload, Db> implements Next<Payload> {
     tx: Db,
     ids: readonly string[],
     payload: Omit<Payload, 'batch'>,
-    options: Pick<EnqueueOptions, 'key' | 'headers' | 'expiresAt'> = {},
+    options: Pick<EnqueueOptions, 'key' | 'headers' | 'expiresAt' | 'priority'> = {},
   ): Promise<string> {
     const [id] = await this.producer.after(tx, ids, this.prepare(payload as Payload, options))
     return id as string

@@ -31,7 +31,7 @@ export async function work<Tx>(
   middleware: Middleware<Tx>[],
   stopping: AbortController,
 ): Promise<void> {
-  const { db, groups = {}, onError = () => {} } = options
+  const { db, onError = () => {} } = options
   const logger = toLogger(options.logger)
   const removeListeners = stopOnSignals(() => stopping.abort())
   try {
@@ -39,7 +39,7 @@ export async function work<Tx>(
     if (source.pool) surviveDisconnects(source.pool, message => logger.warn(`jetbox: ${message}`))
     const selection: string[] = (options.env?.JETBOX_QUEUES ?? process.env.JETBOX_QUEUES)?.match(/[^\s,]+/g) ?? []
     const calls = divide(definitions, options.concurrency, source.size ?? 10, selection)
-    const config = configure(definitions, groups, calls, options.config)
+    const config = configure(definitions, calls, options)
     const queues = new Set(definitions.map(job => job.options.queue ?? 'default'))
     const slots = [...queues].reduce((sum, queue) => sum + (calls[queue] ?? 0), 0)
     const selected = definitions.filter(

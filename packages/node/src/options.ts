@@ -7,6 +7,7 @@ const ruleOptions: (keyof Rule)[] = ['ordered', 'skipDead', 'fair', 'limit']
 const limitOptions: (keyof NonNullable<Rule['limit']>)[] = ['atOnce', 'atOncePerKey', 'perSecond', 'perSecondPerKey']
 export const jobOptions: (keyof Definition<never>['options'])[] = [
   'queue',
+  'priority',
   'cron',
   'timeZone',
   'timeout',
@@ -25,13 +26,14 @@ const jetboxOptions: (keyof ConstructorOptions<never, never>)[] = [
   'url',
   'concurrency',
   'groups',
+  'limit',
   'dashboard',
   'logger',
   'onError',
   'config',
   'env',
 ]
-export const afterOptions: (keyof EnqueueOptions)[] = ['key', 'headers', 'expiresAt']
+export const afterOptions: (keyof EnqueueOptions)[] = ['key', 'headers', 'expiresAt', 'priority']
 export const enqueueOptions: (keyof EnqueueOptions)[] = [
   'onceKey',
   'id',
@@ -41,7 +43,15 @@ export const enqueueOptions: (keyof EnqueueOptions)[] = [
   'longestWait',
   ...afterOptions,
 ]
-export const scheduleOptions: (keyof ScheduleOptions)[] = ['name', 'cron', 'timeZone', 'overlap', 'key', 'headers']
+export const scheduleOptions: (keyof ScheduleOptions)[] = [
+  'name',
+  'cron',
+  'timeZone',
+  'overlap',
+  'key',
+  'headers',
+  'priority',
+]
 
 /** Warns once about each unknown option. An error would break programs that pass extra properties on purpose. */
 export function checkOptions(owner: string, options: object | undefined, known: string[]): void {
@@ -61,6 +71,7 @@ export function checkJobOptions(name: string, options: Definition<never>['option
 
 export function checkJetboxOptions<Tx>(options: ConstructorOptions<Tx, unknown>): void {
   checkOptions('new Jetbox()', options, jetboxOptions)
+  checkOptions('the limit of new Jetbox()', options.limit, limitOptions)
   for (const [name, rule] of Object.entries(options.groups ?? {})) {
     checkOptions(`group ${name}`, rule, ruleOptions)
     checkOptions(`the limit of group ${name}`, rule.limit, limitOptions)

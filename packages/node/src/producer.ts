@@ -7,6 +7,7 @@ import { describe, warn, warnOnce } from './errors.js'
 import { type Middleware, type OutgoingJob, surround } from './middleware.js'
 import { afterOptions, checkOptions, enqueueOptions, scheduleOptions } from './options.js'
 import { JetboxError } from './outcomes.js'
+import { checkPriority, priorityHeaders } from './priority.js'
 import { parse } from './schema.js'
 import { nameOf } from './status.js'
 import type { PreparedJob, ScheduleOptions } from './types.js'
@@ -80,6 +81,7 @@ export class Producer<Db> {
   constructor(
     private readonly database: Pick<Database<Db>, 'query' | 'pool'>,
     private readonly middleware: Pick<Middleware, 'enqueue'>[],
+    private readonly missingLimits: ReadonlyMap<string, string | undefined>,
   ) {}
 
   async enqueue(tx: Db, jobs: readonly PreparedJob[]): Promise<string[]> {
@@ -142,7 +144,13 @@ export class Producer<Db> {
         const check = parse(kind.options.schema, added ? { ...received, ...added } : received, label)
         if (types.isPromise(check)) checks.push(check, Promise.allSettled([check])) // it stays handled if a later job throws
       }
-      const outgoing: OutgoingJob = { name: kind.name, payload, key: options.key, headers: { ...options.headers } }
+      checkPriority(label, options.priority, this.missingLimits.get(kind.subject))
+      const headers = {
+        ...priorityHeaders(kind.options.priority),
+        ...options.headers,
+        ...priorityHeaders(options.priority),
+      }
+      const outgoing: OutgoingJob = { name: kind.name, payload, key: options.key, headers }
       const expires = options.expiresAt == null ? undefined : expiry(options.expiresAt, label)
       if (expires) outgoing.headers[expiryHeader] = expires
       return { encoded, outgoing, expires }

@@ -13,6 +13,8 @@ interface CommonOptions<Tx extends Db, Db> {
   concurrency?: number | Record<string, number>
   /** Rules that several kinds of job share. The group `order` has all jobs whose names start with `order.`. */
   groups?: Record<string, Rule>
+  /** One limit across all workers, for all jobs that have no rule of their own and no group. It enables priorities. */
+  limit?: Rule['limit']
   /** The address of the dashboard, health checks and metrics, such as '127.0.0.1:8080'. The default is a free port. */
   dashboard?: string
   /** Called with the error of each failed attempt. */

@@ -3,6 +3,7 @@ import { type Database, query } from './database.js'
 import { warnOnce } from './errors.js'
 import type { Middleware } from './middleware.js'
 import { JetboxError } from './outcomes.js'
+import { priorityOf } from './priority.js'
 import { enqueueSQL, expiryOf, finishedBatch, toJSON } from './producer.js'
 import { nameOf, toDate } from './status.js'
 import { resume, type Start, startJobSQL } from './transaction.js'
@@ -120,6 +121,7 @@ export class TestRunner<Tx extends Db, Db> {
       attempt: 1,
       enqueuedAt: runAt ?? new Date(),
       expiresAt: expiryOf(headers),
+      priority: priorityOf(headers),
       idempotencyKey: `test/${id}`,
       signal: new AbortController().signal,
       cursor: undefined,

@@ -13,6 +13,8 @@ export interface JobContext {
   enqueuedAt?: Date | undefined
   /** The time after which no attempt starts, if the job has one. */
   expiresAt?: Date | undefined
+  /** From -100 to 100. It is 0 if the job has none. */
+  priority?: number
   /** The same for every attempt. Pass it to the services that you call. */
   idempotencyKey: string
   /** Aborted when the job times out or is cancelled, and shortly before a shutdown stops waiting for it. */
@@ -53,6 +55,8 @@ export interface Rule {
 export interface JobOptions<Result = unknown, Refusal = unknown> extends Rule {
   /** A queue has its own concurrency, so that its jobs do not delay those of other queues. */
   queue?: string
+  /** The priority of jobs of this kind, unless they are enqueued with another one. It needs a limit. */
+  priority?: number
   /** Enqueues the job periodically, with the payload `{}`. */
   cron?: string
   /** The time zone of `cron`. The default is UTC. */
@@ -85,6 +89,8 @@ export interface EnqueueOptions {
   runAt?: Date
   /** No attempt starts after this time. The job then ends as `expired`. It cannot be combined with `uniqueKey`. */
   expiresAt?: Date
+  /** From -100 to 100. Of the jobs that wait for the same limit, the job with the highest priority starts next. */
+  priority?: number
   /** Merges the job into a waiting job that has the same name and unique key. */
   uniqueKey?: string
   /** Delays a job that has a `uniqueKey`, so that its duplicates are merged into it. */
@@ -94,7 +100,7 @@ export interface EnqueueOptions {
   headers?: Record<string, string>
 }
 
-export interface ScheduleOptions extends Pick<EnqueueOptions, 'key' | 'headers'> {
+export interface ScheduleOptions extends Pick<EnqueueOptions, 'key' | 'headers' | 'priority'> {
   /** Identifies the schedule among all schedules of the database, including those of other kinds of job. */
   name: string
   cron: string
@@ -115,7 +121,7 @@ export interface Definition<Tx> {
 
 /** A job for `enqueueMany`, as returned by `Job.prepare`. */
 export interface PreparedJob {
-  readonly kind: { name: string; subject: string; options: { schema?: Schema } }
+  readonly kind: { name: string; subject: string; options: { schema?: Schema; priority?: number } }
   readonly payload: unknown
   readonly options: EnqueueOptions
 }

@@ -6,6 +6,7 @@ import { describe } from './errors.js'
 import type { Logger } from './logger.js'
 import type { Middleware } from './middleware.js'
 import { JetboxError, Permanent, RetryAfter, Snooze } from './outcomes.js'
+import { priorityOf } from './priority.js'
 import { expiryOf } from './producer.js'
 import type { Source } from './source.js'
 import { toDate } from './status.js'
@@ -121,6 +122,7 @@ export class Worker<Tx> {
       attempt: line.attempt,
       enqueuedAt: toDate(line.enqueued_at),
       expiresAt: expiryOf(line.headers),
+      priority: priorityOf(line.headers),
       idempotencyKey: line.idempotency_key,
       signal,
       cursor: line.cursor,
