@@ -15,7 +15,7 @@ from ._arguments import Parameters
 from ._attempt import ErrorHook, Handlers, RunMiddleware
 from ._callbacks import application_loop, is_async_callback
 from ._client import Client
-from ._config import Concurrency, configure, divide, warn_about_unused
+from ._config import Concurrency, configure, divide, missing_limit, warn_about_unused
 from ._coroutines import complete, in_thread, off_loop
 from ._daemon import Daemon, logger
 from ._database import Adapter, AsyncDatabase, Database, Tx, adapter, is_asynchronous
@@ -23,6 +23,7 @@ from ._definition import Call, Definition
 from ._enqueue import EnqueueMiddleware
 from ._job import Job, Rule
 from ._outcomes import JetboxError
+from ._priority import check_priority
 from ._processes import ProcessOptions
 from ._source import URL, Source, choose_source, first_source, variables
 from ._spawning import Origin
@@ -42,6 +43,7 @@ class Jetbox(Client[Tx]):
         processes: Runs each job in one of this many child processes, instead of a thread.
         max_jobs_per_process: Replaces a child process after this many jobs.
         rules: Order and limits that several kinds of job share, by a pattern of their names such as "order.*".
+            A limit for the pattern ">" is shared by all jobs without another rule, and enables their priorities.
         around_enqueue: Middleware that takes the new jobs of a statement, and returns a context manager.
         around_run: Middleware that takes a job and its transaction or None, and returns a context manager.
         dashboard: The address of the dashboard, health checks and metrics. The default is a free port on 127.0.0.1.
@@ -109,8 +111,10 @@ class Jetbox(Client[Tx]):
         plain = {key: value.subject if isinstance(value, Task) else value for key, value in options.items()}
         parameters = Parameters(name, handler, 2 if transactional else 1, typed=True)
         definition = Definition(name, plain, transactional, is_async, parameters, call)
+        limit = missing_limit(name, plain, self._rules, self._config)
+        check_priority(name, options.get("priority"), limit)
         self._add(definition)
-        return Task(self._db, self._producer, definition)
+        return Task(self._db, self._producer, definition, _missing_limit=limit)
 
     def _add(self, job: Definition) -> None:
         if not re.fullmatch(r"[\w-]+(\.[\w-]+)*", job.name, re.ASCII):

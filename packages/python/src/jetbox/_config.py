@@ -8,6 +8,7 @@ from ._daemon import logger
 from ._definition import Definition
 from ._job import Rule
 from ._outcomes import JetboxError
+from ._priority import priority_headers
 
 Concurrency = int | Mapping[str, int] | None
 
@@ -45,6 +46,15 @@ def warn_about_unused(jobs: Collection[Definition], concurrency: Concurrency) ->
     for job in jobs:
         if "time_zone" in job.options and "cron" not in job.options:
             logger.warning("the option time_zone of the job %s has no effect: also set cron, or remove it", job.name)
+    priorities = {job.subject: job.options.get("priority") for job in jobs}
+    for job in jobs:
+        for step in (job.options.get(key, "") for key in ("next", "on_declined", "on_dead")):
+            if priorities.get(step) and priorities[step] != priorities[job.subject]:
+                logger.warning(
+                    "the job %s inherits its priority when it follows the job %s: give both the same priority",
+                    step.removeprefix("jobs."),
+                    job.name,
+                )
 
 
 def configure(
@@ -64,9 +74,10 @@ def configure(
         if rule := {key: value for key, value in _pick(job, Rule.__optional_keys__).items() if value}:  # 0 is no limit
             rules.append({"subject": job.subject} | rule)
         if "cron" in job.options:
-            schedules.append(
-                {"name": job.name.lstrip("_-"), "subject": job.subject} | _pick(job, ("cron", "time_zone"))
-            )
+            schedule = {"name": job.name.lstrip("_-"), "subject": job.subject} | _pick(job, ("cron", "time_zone"))
+            if headers := priority_headers(job.options.get("priority")):
+                schedule["headers"] = headers
+            schedules.append(schedule)
 
     return {
         **extra,
@@ -87,11 +98,35 @@ def matches(pattern: str, name: str) -> bool:
     return re.fullmatch(expression, name) is not None
 
 
+def has_limit(rule: Mapping[str, Any]) -> bool:
+    """Report whether a rule has a limit that enables priorities."""
+    return bool(rule.get("at_once") or rule.get("per_second"))
+
+
+def missing_limit(name: str, options: Mapping[str, Any], shared: Mapping[str, Rule], extra: Any) -> str | None:
+    """Return the change that gives a job a limit for its priorities, or None if it has such a limit."""
+    rules: list[tuple[str, Mapping[str, Any], str]] = [
+        (f"jobs.{pattern}", rule, f'add "at_once": 16 to {pattern} in rules') for pattern, rule in shared.items()
+    ]
+    for rule in extra.get("subjects", ()):
+        rules.append((str(rule.get("subject")), rule, f'add "at_once": 16 to {rule.get("subject")} in config'))
+    if any(options.get(key) for key in Rule.__optional_keys__):
+        rules.append((f"jobs.{name}", options, "add at_once=16 to the options of the job"))
+    # As in the daemon, the longest pattern applies, and then the one with the fewest wildcards.
+    _, applies, fix = max(
+        (rule for rule in rules if matches(rule[0], f"jobs.{name}")),
+        key=lambda rule: (len(rule[0]), len(re.sub("[*>]", "", rule[0]))),
+        default=("", options, 'set the option rules to {">": {"at_once": 16}}, or add that entry to it'),
+    )
+    return None if has_limit(applies) else fix
+
+
 def _shared_rule(pattern: str, rule: Rule, jobs: Collection[Definition]) -> dict[str, Any]:
     members = [job for job in jobs if matches(pattern, job.name)]
     if not members:
         raise JetboxError(f"{pattern} in rules matches no job: use * for one whole part of a name, or > for the rest")
-    for job in members:
+    # The rule for all jobs is a default, unless a job with its own rule would silently leave a shared order.
+    for job in members if pattern != ">" or rule.get("ordered") else ():
         if own := [key for key, value in _pick(job, Rule.__optional_keys__).items() if value]:
             raise JetboxError(
                 f"the job {job.name} has the option {min(own)} and also matches {pattern} in rules, "

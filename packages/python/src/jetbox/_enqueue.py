@@ -15,6 +15,7 @@ from ._daemon import logger, warn_once
 from ._database import SQL, sqlstate
 from ._job import EXPIRY_HEADER
 from ._outcomes import JetboxError
+from ._priority import priority_headers
 from ._types import INSTALL
 
 JobID = str | UUID
@@ -35,6 +36,8 @@ class EnqueueOptions(TypedDict, total=False):
     run_at: datetime | None
     expires_at: datetime | None
     """No attempt starts after this time. The job then ends as expired. It cannot be combined with unique_key."""
+    priority: int | None
+    """From -100 to 100. Of the jobs that wait for the same limit, the job with the highest priority starts next."""
     unique_key: str | None
     """Merges the job into a waiting job of the same kind that has the same unique key."""
     headers: Mapping[str, str] | None
@@ -69,8 +72,10 @@ class NewJob:
 EnqueueMiddleware = Callable[[Sequence[NewJob]], Scope | Awaitable[Scope]]
 
 
-def new_job(name: str, payload: Any, form: Form, options: Mapping[str, Any]) -> NewJob:
-    settings = {**options, "headers": dict(options.get("headers") or {})}
+def new_job(name: str, payload: Any, form: Form, options: Mapping[str, Any], default_priority: int | None) -> NewJob:
+    settings = dict(options)
+    own = priority_headers(settings.pop("priority", None))
+    settings["headers"] = priority_headers(default_priority) | dict(options.get("headers") or {}) | own
     if (expires_at := settings.pop("expires_at", None)) is not None:
         if not isinstance(expires_at, datetime):
             raise TypeError(f"expires_at of the job {name} is a {type(expires_at).__name__}: pass a datetime")

@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Any, TypedDict
 
 from ._outcomes import Cancelled
+from ._priority import priority_of
 
 EXPIRY_HEADER = "Job-Expires-At"
 
@@ -35,6 +36,11 @@ class Job:
     cancelled: threading.Event = field(default_factory=threading.Event)
     """Set when the job times out or is cancelled, and shortly before a shutdown stops waiting for it."""
     _send: Callable[[dict[str, Any]], None] = field(default=lambda line: None, repr=False)
+
+    @property
+    def priority(self) -> int:
+        """From -100 to 100. It is 0 if the job has none."""
+        return priority_of(self.headers)
 
     def raise_if_cancelled(self) -> None:
         """Call this regularly in a long synchronous job, because Python cannot interrupt a thread."""

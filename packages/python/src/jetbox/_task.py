@@ -10,12 +10,15 @@ from ._database import SQL, AsyncDatabase, Database, Tx
 from ._definition import Definition
 from ._enqueue import EnqueueOptions, JobID, NewJob, Producer, new_job
 from ._job import Options
+from ._priority import check_priority
 
 P = ParamSpec("P")
 
 
 class JobOptions(Options, total=False):
     queue: str
+    priority: int
+    """The priority of jobs of this kind, unless they are enqueued with another one. It needs a limit."""
     next: "Task[Any, ...]"
     """Runs after this job has succeeded, with its result as the payload and the same key."""
     on_declined: "Task[Any, ...]"
@@ -30,6 +33,7 @@ class Task(Generic[Tx, P]):
     _producer: Producer
     _definition: Definition
     _options: dict[str, Any] = field(default_factory=dict)
+    _missing_limit: str | None = None
 
     @property
     def subject(self) -> str:
@@ -41,6 +45,7 @@ class Task(Generic[Tx, P]):
         key: str | None = None,
         run_at: datetime | None = None,
         expires_at: datetime | None = None,
+        priority: int | None = None,
         unique_key: str | None = None,
         headers: Mapping[str, str] | None = None,
         once_key: str | None = None,
@@ -49,10 +54,12 @@ class Task(Generic[Tx, P]):
         longest_wait: timedelta | str | None = None,
     ) -> Self:
         """Return a copy that enqueues jobs with these settings, which EnqueueOptions describes."""
+        check_priority(self._definition.name, priority, self._missing_limit)
         given = EnqueueOptions(
             key=key,
             run_at=run_at,
             expires_at=expires_at,
+            priority=priority,
             unique_key=unique_key,
             once_key=once_key,
             headers=headers,
@@ -64,7 +71,8 @@ class Task(Generic[Tx, P]):
 
     def prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> NewJob:
         """Return a job for enqueue_many, after or every, without enqueueing it."""
-        return new_job(self._definition.name, *self._definition.parameters.store(args, kwargs), self._options)
+        kind = self._definition
+        return new_job(kind.name, *kind.parameters.store(args, kwargs), self._options, kind.options.get("priority"))
 
     def enqueue(self, tx: Tx, /, *args: P.args, **kwargs: P.kwargs) -> str:
         """Enqueue a job as part of the transaction tx, and return its ID. The job runs only if tx commits."""

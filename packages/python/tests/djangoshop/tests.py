@@ -15,7 +15,7 @@ from django.db import connection, transaction
 from django.test import SimpleTestCase, TestCase, TransactionTestCase, modify_settings, override_settings
 from django.utils import timezone
 
-from jetbox.django import enqueue_many, enqueued, prepare, run_enqueued
+from jetbox.django import enqueue_many, enqueued, prepare, run_enqueued, using
 from jetbox.django._options import options_of
 
 from .framework import InvalidTask, TaskResultDoesNotExist, TaskResultStatus
@@ -108,6 +108,27 @@ def problems() -> list[str]:
 
 def with_backend(**changes: Any) -> Any:
     return override_settings(TASKS={"default": settings.TASKS["default"] | changes})
+
+
+class PriorityTests(TestCase):
+    def test_a_priority_without_a_limit_is_refused_with_the_line_to_add(self) -> None:
+        self.assertFalse(echo.get_backend().supports_priority)
+        with self.assertRaisesRegex(InvalidTask, '"rules": {">": {"at_once": 16}}'):
+            echo.using(priority=10)
+
+    @with_backend(OPTIONS={"rules": {">": {"at_once": 4}}, "task_options": {"*.tasks.act": {"fair": True}}})
+    def test_one_setting_enables_priorities(self) -> None:
+        self.assertTrue(echo.get_backend().supports_priority)
+        urgent: Any = echo.using(priority=10)
+        result = urgent.enqueue(1)
+        urgent.using(priority=0).enqueue(2)
+        ordinary: Any = using(urgent, priority=0)
+        ordinary.enqueue(3)
+        self.assertEqual([job.headers.get("Job-Priority") for job in enqueued()], ["10", None, "0"])
+        self.assertEqual(echo.get_result(result.id).task.priority, 10)
+        self.assertEqual(len(run_enqueued()), 3)
+        with self.assertRaisesRegex(InvalidTask, "its own rule has no limit"):
+            act.using(priority=10)
 
 
 class SettingsTests(TestCase):

@@ -16,11 +16,13 @@ from django.utils.module_loading import import_string
 from .._app import Jetbox
 from .._attempt import Handlers
 from .._client import Client
+from .._config import has_limit, missing_limit
 from .._connection import with_database
 from .._coroutines import complete
 from .._database import SQL
 from .._enqueue import NewJob, new_job
 from .._outcomes import JetboxError
+from .._priority import check_priority
 from ._checks import check_backend
 from ._console import show_logs
 from ._database import DjangoDatabase
@@ -67,12 +69,28 @@ class Backend(BaseTaskBackend):
         self._sql = SQL(self.database, None, False)
         self._tasks = _tasks.setdefault(alias, {})
 
+    @property
+    def supports_priority(self) -> bool:
+        """A priority orders the tasks that wait for the same limit, so this needs a limit for all tasks."""
+        return has_limit((self.options.get("rules") or {}).get(">", {}))
+
     def validate_task(self, task: Task) -> None:
         """Also registers the task, because Django calls this method whenever one is defined."""
+        if task.priority and not self.supports_priority:
+            raise InvalidTask(
+                f"{task.module_path} has a priority, which has no effect without a limit: "
+                f'add "rules": {{">": {{"at_once": 16}}}} to the OPTIONS of TASKS[{self.alias!r}]'
+            )
         super().validate_task(task)
+        if task.priority and (fix := self._missing_limit(task)):
+            raise InvalidTask(f"{task.module_path} has a priority, but its own rule has no limit: {fix}")
         queue = self._tasks.setdefault(subject(task), task).queue_name
         if task.queue_name != queue:
             raise InvalidTask(f"{task.module_path} always runs in the queue {queue}: set queue_name only in @task")
+
+    def _missing_limit(self, task: Task) -> str | None:
+        given = options_of(task, self.options, import_steps=False)  # the task's module may still be loading
+        return missing_limit(task.module_path, given, self.options.get("rules") or {}, self.options.get("config") or {})
 
     def check(self, **kwargs: Any) -> Iterator[CheckMessage]:
         return check_backend(self.alias, self.options, self._tasks, self.empty_application, self.application)
@@ -125,7 +143,10 @@ class Backend(BaseTaskBackend):
         settings |= {name: value for name, value in overrides.items() if value is not None}
         if "unique_key" in settings and not settings["run_at"]:
             settings = {name: given.get(name) for name in ("wait", "longest_wait")} | settings
-        return PreparedTask(task, args, kwargs, new_job(task.module_path, payload, form, settings))
+        if "priority" in settings:
+            check_priority(task.module_path, settings["priority"], self._missing_limit(task))
+        job = new_job(task.module_path, payload, form, settings, task.priority or None)
+        return PreparedTask(task, args, kwargs, job)
 
     def _enqueue(self, call: PreparedTask) -> TaskResult:
         return self._announce(call, complete(self._client()._producer.one(self._sql, call.job)))

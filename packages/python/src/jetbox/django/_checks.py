@@ -83,7 +83,7 @@ def _check_settings(
     try:
         discover()
     except InvalidTask as error:
-        hint = f"List every queue_name, including 'default', in {where}['QUEUES'], and set no priority."
+        hint = f"List every queue_name, including 'default', in {where}['QUEUES']. A priority needs a limit."
         yield checks.Error(f"A task is invalid: {error}", hint=hint, id="jetbox.E001")
     except Exception as error:  # an error would also block migrate, which may be the fix
         hint = "Run `python manage.py jetbox` to see the traceback."

@@ -48,14 +48,14 @@ def options(**given: Unpack[TaskOptions]) -> Callable[[Function], Function]:
     return decorate
 
 
-def options_of(task: Task, settings: Mapping[str, Any]) -> dict[str, Any]:
+def options_of(task: Task, settings: Mapping[str, Any], *, import_steps: bool = True) -> dict[str, Any]:
     """Return the options of a task, given its backend's OPTIONS. Each source overrides the ones before it."""
     given = dict(settings.get("task_defaults", {}))
     for pattern, more in settings.get("task_options", {}).items():
         if matches(pattern, task.module_path):
             given |= more
     own = getattr(task.func, "jetbox_options", {})
-    if given:  # the decorator has already checked its own options
+    if given and import_steps:  # the decorator has already checked its own options
         given |= {step: import_string(given[step]) for step in STEPS if isinstance(given.get(step), str)}
         if getattr(given.get("on_dead"), "module_path", None) == task.module_path:  # it cannot follow itself
             del given["on_dead"]

@@ -2,10 +2,12 @@
 
 import json
 from collections.abc import Mapping
+from copy import copy
 from typing import Any
 
 from .._arguments import split_headers
 from .._database import SQL
+from .._priority import priority_of
 from .._status import read_status
 from ._framework import SUCCESSFUL, Status, Task, TaskError, TaskResult, TaskResultDoesNotExist
 from ._tasks import discover, parameters
@@ -39,6 +41,14 @@ def update(result: TaskResult, **fields: Any) -> None:
         object.__setattr__(result, name, value)  # TaskResult is frozen, and Django's own backends do the same
 
 
+def with_priority(task: Task, headers: Mapping[str, str]) -> Task:
+    """Return task with the priority of one job. Task.using would refuse a header that has no effect."""
+    if (priority := priority_of(headers)) != task.priority:
+        task = copy(task)
+        object.__setattr__(task, "priority", priority)
+    return task
+
+
 async def read_result(sql: SQL, tasks: Mapping[str, Task], result_id: str) -> TaskResult:
     try:
         job = await read_status(sql, result_id)
@@ -52,7 +62,7 @@ async def read_result(sql: SQL, tasks: Mapping[str, Task], result_id: str) -> Ta
     calls = await sql(f"{_CALL} LIMIT 1", *[job.id] * len(_TABLES)) if may_read else []
     payload, headers = json.loads(calls[0]) if calls else (None, None)
     result = new_result(
-        task,
+        with_priority(task, headers or {}) if calls else task,
         job.id,
         *parameters(task).restore(payload, split_headers(headers)[1]),
         status=_STATUSES.get(job.state, Status.READY),
