@@ -42,6 +42,7 @@ type messages struct {
 	age       time.Duration // how far the timestamps in the message IDs are backdated
 	padding   int           // bytes added to each payload
 	expiresAt time.Time     // zero if the messages do not expire
+	priority  int
 }
 
 // The subjects of the events that a subscription imports, and of those that are published for other services.
@@ -81,7 +82,8 @@ WITH m AS MATERIALIZED (
 ), message AS (
 	SELECT i, id, @subject::text AS subject, key, json_strip_nulls(json_build_object('name', name, 'padding', nullif(repeat('x', @padding::int), ''))) AS payload,
 		CASE WHEN @unique THEN concat(split_part(@prefix, '/', 1), key) END AS unique_key, nullif(@debounce::interval, '0') AS wait,
-		nullif(@longest::interval, '0') AS longest_wait, json_strip_nulls(json_build_object('Tenant', 'acme', 'Job-Expires-At', @expires_at::timestamptz)) AS headers
+		nullif(@longest::interval, '0') AS longest_wait,
+		json_strip_nulls(json_build_object('Tenant', 'acme', 'Job-Expires-At', @expires_at::timestamptz, 'Job-Priority', nullif(@priority::int, 0)::text)) AS headers
 	FROM m
 )`
 
@@ -112,7 +114,7 @@ func send(m messages) action {
 		args := pgx.StrictNamedArgs{
 			"prefix": prefix, "subject": subject, "count": m.count, "want": m.want, "keys": m.keys, "key_names": m.keyNames, "unique": m.uniqueKey,
 			"debounce": m.debounce, "longest": m.longest, "delay": m.delay, "spacing": m.spacing, "age": m.age, "padding": m.padding,
-			"expires_at": database.Nullable(m.expiresAt),
+			"expires_at": database.Nullable(m.expiresAt), "priority": m.priority,
 		}
 		switch {
 		case subject == importedSubject:

@@ -33,8 +33,13 @@ func (g *generator) addBacklog(s script) script {
 	if backlog == nil || g.external && slices.Equal(backlog, quietBacklog) { // only the embedded NATS has a reserve
 		return s
 	}
-	first := slices.IndexFunc(s, func(i instruction) bool { return !slices.Contains([]verb{useNATS, declare, startProcess}, i.verb()) })
+	first := afterStart(s)
 	return slices.Concat(s[:first], script{instruct(shrinkQueues)}, backlog, s[first:])
+}
+
+// afterStart returns the index of the first instruction that follows the declarations and the start of the first processes.
+func afterStart(s script) int {
+	return slices.IndexFunc(s, func(i instruction) bool { return !slices.Contains([]verb{useNATS, declare, startProcess}, i.verb()) })
 }
 
 // observeRelaySQL records when the lease changes hands, or is renewed after it was free to be taken. It also lets the test stall one

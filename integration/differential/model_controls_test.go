@@ -158,6 +158,15 @@ var controls = map[string]func(*history, *job){
 
 	"rule 1: an expired job becomes a dead letter":        func(_ *history, j *job) { diesWith(j, rejected); j.expires = second(21) },
 	"rule 10: the leader loses its lease without a fault": func(h *history, _ *job) { h.vacancies = []vacancy{{at: second(30)}} },
+
+	"rule 11: a job waits while less urgent jobs get their turns": func(h *history, j *job) {
+		h.addEvent(setRule, 1, rule{atOnce: 1})
+		j.key, j.messages.priority = "", 1
+		startsAt(j, 28)
+		for n := range 3 {
+			h.addJob(float64(23+n), float64(24+n))
+		}
+	},
 }
 
 // saturate makes the job wait while other jobs use the whole capacity of the process.
@@ -255,11 +264,13 @@ func TestModel_NoticesWhatHappensBehindItsBack(t *testing.T) {
 	const sabotage = `handler subject=a via=http; handler subject=b via=http; handler subject=c via=sql; handler subject=d via=sql;
 		send name=g1 subject=a count=1 delay=1h; cancel subject=a secretly=true;
 		pause subject=b; resume subject=b secretly=true;
+		handler subject=e via=sql; rule subject=e per-second=5;
 		rule subject=c per-second=2; rule subject=c secretly=true;
 		pause subject=d secretly=true; send name=g2 subject=d count=1;
-		wait seconds=5; send name=g3 subject=b count=1; send name=g4 subject=c count=90; wait seconds=11; resume subject=d secretly=true`
+		wait seconds=5; send name=g5 subject=e count=50; send name=g6 subject=e count=1 priority=9 secretly=true;
+		send name=g3 subject=b count=1; send name=g4 subject=c count=90; wait seconds=11; resume subject=d secretly=true`
 	found, dir := play(t, binaryUnderTest(t), parseScript(sabotage))
-	for _, want := range []string{"although nobody selected it", "during its pause", "rate limit is exceeded", "does not start"} {
+	for _, want := range []string{"although nobody selected it", "during its pause", "rate limit is exceeded", "does not start", "less urgent jobs"} {
 		if !slices.ContainsFunc(found, func(v violation) bool { return strings.Contains(v.kind, want) }) {
 			t.Fatalf("no violation says %q: %q\nThe logs are in %s", want, found, dir)
 		}

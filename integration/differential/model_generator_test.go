@@ -61,7 +61,7 @@ func generate(seed uint64) script {
 	g.addVariants(s)
 	s = g.addTransactions(s)
 	g.addExpiry(s)
-	return g.addBacklog(s)
+	return g.addPriorities(g.addBacklog(s))
 }
 
 // addExpiry gives some of the jobs an expiry time, which may pass while they wait, run or are retried.

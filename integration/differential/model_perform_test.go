@@ -196,6 +196,7 @@ func (p *performance) send(ctx context.Context, i instruction) error {
 		periodic: i.has("periodic"), delay: i.duration("delay"), debounce: i.duration("debounce"), longest: i.duration("longest"),
 		moved: i.has("moved"), age: i.duration("age"), padding: i.number("padding"), keyNames: strings.FieldsFunc(i.text("keys"), func(r rune) bool { return r == ',' }),
 	}
+	m.priority = i.number("priority")
 	if i.has("expires") && !m.uniqueKey {
 		m.expiresAt = time.Now().Add(i.duration("expires"))
 	}
@@ -203,6 +204,9 @@ func (p *performance) send(ctx context.Context, i instruction) error {
 		m = messages{label: m.label, subject: m.subject, periodic: true}
 	}
 	p.groups[m.label] = m
+	if i.has("secretly") { // the job loses its priority
+		m.priority = 0
+	}
 	return send(m)(ctx, p.installation)
 }
 

@@ -226,6 +226,7 @@ func disagreement(h *history, l look, v jobViews) string {
 func statusReportsStuckJobs(h *history, report reporter) {
 	for _, l := range h.looks {
 		before := span{l.from - stallLimit - slack, l.to}
+		l.status.Problems = stuckProblems(h, l)
 		if len(l.status.Problems) > 0 && allWell(h, l) {
 			report("status reports a problem although no job is stuck", nil, l.status.Problems, "at", l.from)
 		}

@@ -30,7 +30,7 @@ type reporter func(what string, j *job, details ...any)
 // specification lists the rules. README.md states them in prose.
 var specification = []func(*history, reporter){
 	endsOnceAndFinally, failsOnlyThroughItsHandler, neverRunsTwice, staysCancelledOrPaused,
-	obeysOrderAndLimits, runsWhenItMay, viewsAgree, statusReportsStuckJobs, sparesTheApplication, keepsItsLeader,
+	obeysOrderAndLimits, runsWhenItMay, viewsAgree, statusReportsStuckJobs, sparesTheApplication, keepsItsLeader, servesTheMostUrgent,
 }
 
 // check returns one violation of each kind that the history has.
