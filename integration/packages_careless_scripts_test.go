@@ -54,7 +54,7 @@ type script struct {
 	label  string
 	steps  []handlerStep
 	writes int
-	flat   bool // the library cannot tell a savepoint from the savepoints inside it
+	lacks  []string // see carelessClaims
 }
 
 // carelessJob is a job, or a request that the application serves beside its jobs.
@@ -91,7 +91,7 @@ func (w *scriptWriter) newJob(kind string) *carelessJob {
 
 // addAttempt adds a script that begins and ends with a write, and has random steps in between.
 func (w *scriptWriter) addAttempt(job *carelessJob, careless bool) *script {
-	s := &script{label: fmt.Sprintf("%s attempt %d", job.label, len(job.attempts)+1), flat: slices.Contains(w.lacks, "nested savepoints")}
+	s := &script{label: fmt.Sprintf("%s attempt %d", job.label, len(job.attempts)+1), lacks: w.lacks}
 	s.steps = slices.Concat([]handlerStep{s.write("sql")}, w.block(s, 2, careless), []handlerStep{s.write("sql")})
 	if careless && w.concurrent() && w.IntN(4) == 0 { // this block is still running when the transaction ends
 		s.steps = append(s.steps, around("background", w.block(s, 1, careless)...))
@@ -231,16 +231,15 @@ func atCommit(sql string) handlerStep { return sqlStep("INSERT INTO at_commit VA
 
 // expectations returns the effects that must exist, and those that must not, if the script's transaction has committed.
 func (s *script) expectations() (required, forbidden []int) {
-	tangled := false  // a savepoint that overlaps with other work can undo that work, and the other way around
-	overlaps := false // SQLAlchemy begins a savepoint lazily, and can miss that while another thread uses the session
+	tangled := false // a savepoint that overlaps with other work can undo that work, and the other way around
+	flat, racy := slices.Contains(s.lacks, "nested savepoints"), slices.Contains(s.lacks, "safe sharing")
 	var walk func(steps []handlerStep, into *[]int, concurrent, nested bool)
 	walk = func(steps []handlerStep, into *[]int, concurrent, nested bool) {
 		for _, st := range steps {
 			if st.Label != "" && into != nil {
 				*into = append(*into, st.N)
 			}
-			overlaps = overlaps || concurrent
-			tangled = tangled || concurrent && st.Do == "savepoint" || s.flat && (nested || concurrent) && (st.Do == "savepoint" || st.Do == "save")
+			tangled = tangled || concurrent && (racy || st.Do == "savepoint") || flat && (nested || concurrent) && (st.Do == "savepoint" || st.Do == "save")
 			for _, block := range st.Blocks {
 				inner, thrown := into, block[len(block)-1].Do == "throw"
 				switch {
@@ -255,9 +254,6 @@ func (s *script) expectations() (required, forbidden []int) {
 	}
 	if walk(s.steps, &required, false, false); tangled {
 		return required[:1], nil
-	}
-	if overlaps {
-		return required, nil
 	}
 	return required, forbidden
 }

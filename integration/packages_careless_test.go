@@ -54,6 +54,7 @@ const enqueueOnceSQL = `SELECT jetbox.enqueue_many(json_build_array(json_build_o
 //	background         transactions that other threads or tasks can use
 //	nested savepoints  savepoints that can be told apart from those inside them
 //	real rollbacks     a rollback by the handler that does more than return to a savepoint
+//	safe sharing       a session that keeps track of its changes while several threads or tasks use it
 //	clean reconnects   new connections that do not fail with the error of the connection that they replace
 func carelessClaims(lacks ...string) claims {
 	return claims{"SurvivesCarelessHandlers": func(d *deployment) {

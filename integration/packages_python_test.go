@@ -88,7 +88,7 @@ func TestPythonPackage(t *testing.T) {
 		check(t, adapter, p.application("careless.py", adapter), carelessClaims())
 	}
 	for _, adapter := range []string{"sqlalchemy", "async-sqlalchemy", "asyncpg", "scoped", "async-scoped"} {
-		check(t, adapter, p.application("careless.py", adapter), carelessClaims("real rollbacks"))
+		check(t, adapter, p.application("careless.py", adapter), carelessClaims("real rollbacks", "safe sharing"))
 	}
 	check(t, "psycopg", p.application("shop.py", "psycopg"), adapterClaims, packageClaims, claims{
 		"ReactsToSignals": (*deployment).reactsToSignals,
