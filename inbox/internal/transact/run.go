@@ -166,13 +166,27 @@ func (t *Transaction) undoCall(ctx context.Context, tx *savepointTx, ds []*deliv
 		progressed := t.progressed || unclear || i == 0 // otherwise the messages before d have to run first
 		t.isolate(d)
 		t.progressed = progressed
-		t.callNext(ds[:i], ds[i+1:])
+		t.callNext(aroundFailure(ds, i)...)
 	default:
 		d.Failure = d.Blame(err)
 		t.finish(d)
-		t.callNext(ds[:i], ds[i+1:])
+		t.callNext(aroundFailure(ds, i)...)
 	}
 	return nil
+}
+
+// aroundFailure returns the calls for the other messages of a call in which ds[i] has failed. The calls for the later messages start
+// small and double in size, so that a handler which fails for every message does not receive the whole rest again after each one.
+func aroundFailure(ds []*delivery.Delivery, i int) [][]*delivery.Delivery {
+	calls := [][]*delivery.Delivery{ds[:i]}
+	for rest, size := ds[i+1:], 2*i+1; len(rest) > 0; size *= 2 {
+		n := min(size, len(rest))
+		for _, d := range rest[:n] {
+			d.CallSize = n // in case it has to wait for the next transaction
+		}
+		calls, rest = append(calls, rest[:n]), rest[n:]
+	}
+	return calls
 }
 
 // isolate sets each of ds aside to run in a transaction of its own. Their prefetched successors must not run in t.

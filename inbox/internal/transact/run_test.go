@@ -65,3 +65,23 @@ func TestPlan_JoinsWhatNothingKeepsApart(t *testing.T) {
 		t.Errorf("%d calls, want 2", n)
 	}
 }
+
+func TestAroundFailure_ResendsLittleIfEveryMessageFails(t *testing.T) {
+	t.Parallel()
+	ds := make([]*delivery.Delivery, 500)
+	for i := range ds {
+		ds[i] = &delivery.Delivery{}
+	}
+	var failed []*delivery.Delivery
+	sent := 0
+	for pending := [][]*delivery.Delivery{ds}; len(pending) > 0; {
+		call := pending[0]
+		if pending = pending[1:]; len(call) > 0 {
+			sent, failed = sent+len(call), append(failed, call[0])
+			pending = append(aroundFailure(call, 0), pending...)
+		}
+	}
+	if !slices.Equal(failed, ds) || sent > 6*len(ds) {
+		t.Errorf("%d of %d messages have failed in order, and %d were sent", len(failed), len(ds), sent)
+	}
+}
