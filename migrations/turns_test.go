@@ -569,3 +569,21 @@ func TestEvery_AcceptsAnUnchangedScheduleThatHasMovedToTheFile(t *testing.T) {
 		t.Error("the schedule no longer belongs to the file")
 	}
 }
+
+func TestNextLook_IsTheTimeOfTheNextToken(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.subject (pattern, per_second) VALUES ('jobs.a', 0.01)`)
+	first := arrive(t, db, "jobs.a", "", "due_at", "now()")
+	arrive(t, db, "jobs.a", "", "due_at", "now()")
+	must(t, db, `SELECT jetbox.give_turns('infinity')`)
+	must(t, db, `SELECT jetbox.end_turns(ARRAY[$1::uuid])`, first)
+	must(t, db, `SELECT jetbox.give_turns('infinity')`)
+	if !ask[bool](t, db, `SELECT jetbox.next_look() = paid_until + '100 seconds' FROM jetbox.subject`) {
+		t.Error("the relay does not sleep until the next token")
+	}
+	must(t, db, `UPDATE jetbox.subject SET per_second = 1000`)
+	if ask[bool](t, db, `SELECT jetbox.next_look() > now() + '1 second'`) {
+		t.Error("the relay still sleeps after the limit has been raised")
+	}
+}

@@ -136,14 +136,19 @@ BEGIN
 END $$;
 
 -- next_look returns when give_turns should run next, or NULL if no message is waiting for a due time. There are few
--- patterns and many lines, so it skips through the index from pattern to pattern.
+-- patterns and many lines, so it skips through the index from pattern to pattern. Under a rate limit, nothing can happen before
+-- subject_budget has enough tokens again, except for a refund.
 CREATE OR REPLACE FUNCTION jetbox.next_look() RETURNS timestamptz
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 	WITH RECURSIVE p (pattern) AS (
 		SELECT min(l.pattern) FROM jetbox.live_waiting_line l
 		UNION ALL
 		SELECT (SELECT min(l.pattern) FROM jetbox.live_waiting_line l WHERE l.pattern > p.pattern) FROM p WHERE p.pattern IS NOT NULL)
-	SELECT min(f.look_at) FROM p CROSS JOIN LATERAL (
+	SELECT min(greatest(f.look_at, (
+		SELECT jetbox.bucket_consume(s.per_second, jetbox.bucket_reserve(s.per_second, s.paid_until, s.unstarted), ceil(s.per_second / 20)::int)
+		FROM jetbox.subject s WHERE s.pattern = p.pattern COLLATE "default" AND s.per_second IS NOT NULL AND s.unstarted = 0 AND f.look_at > 'epoch'
+			AND NOT EXISTS (SELECT FROM jetbox.rule_change))))
+	FROM p CROSS JOIN LATERAL (
 		SELECT l.look_at FROM jetbox.live_waiting_line l WHERE l.pattern = p.pattern ORDER BY l.look_at LIMIT 1) f
 $$;
 

@@ -20,8 +20,9 @@ import (
 )
 
 const (
-	// giveTurnsSQL also returns the rules if they have changed.
-	giveTurnsSQL = `SELECT more, at_work, waiting, CASE WHEN EXISTS (SELECT FROM jetbox.rule_change) THEN jetbox.subject_rules() END
+	// giveTurnsSQL also returns the rules if they have changed, and how long waiting messages still have to wait if none is running.
+	giveTurnsSQL = `SELECT more, at_work, waiting, CASE WHEN EXISTS (SELECT FROM jetbox.rule_change) THEN jetbox.subject_rules() END,
+			CASE WHEN waiting AND NOT at_work THEN greatest('0', least(jetbox.next_look() - clock_timestamp(), '1 hour')) ELSE '0' END
 		FROM jetbox.give_turns(CASE $1::bigint WHEN 0 THEN 'infinity' ELSE 'epoch'::timestamptz + $1 * interval '1 microsecond' END)`
 	// endKnownSQL releases the turns of messages that have already ended.
 	endKnownSQL = `SELECT jetbox.end_known_turns()`
@@ -44,6 +45,7 @@ type Giver struct {
 	Rules *atomic.Pointer[[]string]
 
 	conn       *pgx.Conn       // set by Run for each pass
+	untilDue   time.Duration   // set by give: the time until the next due time or token, or 0
 	subscribed map[string]bool // the subject patterns of the streams that have subscribers; see findSubscribed
 }
 
@@ -104,12 +106,16 @@ func (g *Giver) Run(ctx context.Context) error {
 		default: // messages are waiting only for their due time
 			pause = min(2*pause, atRest)
 		}
+		sleep := pause
+		if g.untilDue > 0 { // the leader's signal can be a second late, and a full token bucket would lose that time
+			sleep = min(pause, g.untilDue+time.Millisecond)
+		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-g.Waiting:
 			pause = soon
-		case <-time.After(pause):
+		case <-time.After(sleep):
 		}
 	}
 }
@@ -140,7 +146,7 @@ func (g *Giver) repair(ctx context.Context, at *repairPosition, atWork bool) (re
 // give calls jetbox.give_turns, and returns its results.
 func (g *Giver) give(ctx context.Context) (more, atWork, waiting bool, err error) {
 	var rules []string
-	err = g.conn.QueryRow(ctx, giveTurnsSQL, declared.ReadUntil(g.Streams)).Scan(&more, &atWork, &waiting, &rules)
+	err = g.conn.QueryRow(ctx, giveTurnsSQL, declared.ReadUntil(g.Streams)).Scan(&more, &atWork, &waiting, &rules, &g.untilDue)
 	if rules != nil {
 		g.Rules.Store(&rules)
 	}
