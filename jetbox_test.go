@@ -197,6 +197,23 @@ func TestCancel_TakesEffectOnlyIfItsTransactionCommits(t *testing.T) {
 	})
 }
 
+func TestCancelEach_ReturnsTheJobsThatItHasCancelled(t *testing.T) {
+	eachTransaction(t, func(t *testing.T, db *pgxpool.Pool, transact func(func(pgx.Tx) error) error) {
+		waiting := ask[uuid.UUID](t, db, `SELECT jetbox.enqueue('jobs.x', '1')`)
+		scheduled := ask[uuid.UUID](t, db, `SELECT jetbox.schedule('jobs.x', '1', now() + '1 day')`)
+		for _, want := range [][]uuid.UUID{{waiting, scheduled}, {}} {
+			var got []uuid.UUID
+			err := transact(func(tx pgx.Tx) (err error) {
+				got, err = jetbox.CancelEach(t.Context(), tx, scheduled, uuid.New(), waiting, waiting)
+				return err
+			})
+			if err != nil || !slices.Equal(got, want) {
+				t.Errorf("CancelEach = %v, %v; want %v", got, err, want)
+			}
+		}
+	})
+}
+
 func TestEnqueueBatch_HasTheLastMessageWaitForTheMembers(t *testing.T) {
 	eachTransaction(t, func(t *testing.T, db *pgxpool.Pool, transact func(func(pgx.Tx) error) error) {
 		var id uuid.UUID

@@ -165,7 +165,7 @@ END $$;
 -- release_at_commit calls release_cancelled for a single job when its cancellation commits. Until then, an application's transaction
 -- holds no lock on the tables in which jobs wait, so it cannot block the relay, the workers or an operator.
 CREATE OR REPLACE FUNCTION jetbox.release_at_commit() RETURNS trigger
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
 	IF current_setting('transaction_isolation') = 'read committed' THEN
 		PERFORM jetbox.release_cancelled(ARRAY[NEW.message_id], NEW.consumer);

@@ -1,4 +1,4 @@
--- Cancelling a single job. bulk.sql cancels many jobs together.
+-- Cancelling jobs by their IDs, in the caller's transaction. bulk.sql cancels the jobs that match an operator's filter.
 
 -- cancel_job cancels a job for all consumers that have not finished it, and records that in the audit log. The argument "consumers" names
 -- further consumers, whose workers may not have started yet. The result is one of:
@@ -8,7 +8,7 @@
 --   forgotten  its ID is older than the inbox's retention, so no worker would run it
 --   refused    it has ended, was published for other services, or is unknown
 CREATE OR REPLACE FUNCTION jetbox.cancel_job(wanted uuid, actor text, consumers text[]) RETURNS text
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
 	details jsonb; -- the audit entry is all that remains of a scheduled job
 	outcome text := 'cancelled';
@@ -31,30 +31,36 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.cancel_unscheduled(wanted uuid, consumers text[]) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
 	is_answered boolean;
-	has_ended boolean;
+	day date;
 	job record;
 BEGIN
 	PERFORM pg_advisory_xact_lock_shared(hashtext('jetbox.cancel')); -- see any_cancellation_is_open
 	PERFORM jetbox.lock_answers(ARRAY[wanted]);
 	is_answered := jetbox.is_answered(wanted);
+	day := jetbox.inbox_day(wanted);
 	IF NOT is_answered AND EXISTS (SELECT FROM jetbox.withdraw_batches(ARRAY[wanted])) THEN
 		RETURN 'cancelled';
 	END IF;
-	SELECT s.state, s.status, s.subject, s.place, s.waits_for INTO job FROM jetbox.job_status(ARRAY[wanted]) s;
-	has_ended := job.place IS NULL;
-	IF is_answered AND NOT has_ended THEN
+	-- Most jobs are unfinished and have a consumer here. Such a job needs only its subject, which is much cheaper to find than its status.
+	SELECT 'waiting' AS state, NULL::text AS status, s.subject, false AS has_ended, NULL::text AS waits_for INTO job
+	FROM (SELECT jetbox.answered_subject(wanted) AS subject WHERE jetbox.inbox_covers(day) AND NOT EXISTS (SELECT FROM jetbox.ends(ARRAY[wanted])) OFFSET 0) s
+	WHERE EXISTS (SELECT FROM jetbox.readers(s.subject));
+	IF NOT FOUND THEN
+		SELECT s.state, s.status, s.subject, s.place IS NULL AS has_ended, s.waits_for INTO job FROM jetbox.job_status(ARRAY[wanted]) s;
+	END IF;
+	IF is_answered AND NOT job.has_ended THEN
 		RETURN 'answered';
 	END IF;
-	consumers := jetbox.open_for(wanted, CASE WHEN has_ended THEN ARRAY (SELECT r.consumer FROM jetbox.readers(job.subject) r) ELSE jetbox.consumer_names(consumers) END);
+	consumers := jetbox.open_for(wanted, CASE WHEN job.has_ended THEN ARRAY (SELECT r.consumer FROM jetbox.readers(job.subject) r) ELSE jetbox.consumer_names(consumers) END);
 	IF job.subject IS NULL OR job.state = 'published' OR consumers = '{}' THEN
 		RETURN 'refused';
-	ELSIF NOT jetbox.inbox_covers(jetbox.inbox_day(wanted)) THEN -- the audit entry alone removes a job from jetbox.waiting
+	ELSIF NOT jetbox.inbox_covers(day) THEN -- the audit entry alone removes a job from jetbox.waiting
 		RETURN CASE WHEN job.status = 'queued' AND job.waits_for IS NOT NULL THEN 'cancelled' ELSE 'forgotten' END;
 	ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
 		PERFORM jetbox.check_snapshot(wanted, consumers);
 	END IF;
 	INSERT INTO jetbox.inbox (message_id, consumer, day, subject, ended_as, cancelled)
-	SELECT DISTINCT wanted, c.name, jetbox.inbox_day(wanted), job.subject, 'cancelled', true FROM unnest(consumers) AS c (name) ORDER BY c.name;
+	SELECT DISTINCT wanted, c.name, day, job.subject, 'cancelled', true FROM unnest(consumers) AS c (name) ORDER BY c.name;
 	RETURN 'cancelled';
 EXCEPTION WHEN unique_violation THEN -- a worker or another cancellation has committed first
 	RETURN 'refused';
@@ -67,6 +73,11 @@ CREATE OR REPLACE FUNCTION jetbox.cancel(message_id uuid) RETURNS boolean LANGUA
 		ELSE jetbox.cancel_job(message_id, session_user, NULL) = 'cancelled' END
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.cancel_job(uuid, text, text[]), jetbox.cancel_unscheduled(uuid, text[]), jetbox.cancel(uuid) FROM PUBLIC;
+-- cancel_each calls cancel for each of ids, and returns those that it has cancelled. It sorts them, so that two calls cannot deadlock.
+CREATE OR REPLACE FUNCTION jetbox.cancel_each(message_ids uuid[]) RETURNS uuid[] LANGUAGE sql AS $$
+	SELECT ARRAY (SELECT k.id FROM (SELECT DISTINCT id FROM pg_catalog.unnest(message_ids) AS id ORDER BY id OFFSET 0) k WHERE jetbox.cancel(k.id))
+$$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.cancel_job(uuid, text, text[]), jetbox.cancel_unscheduled(uuid, text[]), jetbox.cancel(uuid), jetbox.cancel_each(uuid[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.cancel_job(uuid, text, text[]) TO jetbox_api, jetbox_operator;
-GRANT EXECUTE ON FUNCTION jetbox.cancel(uuid) TO jetbox_producer, jetbox_worker, jetbox_api, jetbox_operator;
+GRANT EXECUTE ON FUNCTION jetbox.cancel(uuid), jetbox.cancel_each(uuid[]) TO jetbox_producer, jetbox_worker, jetbox_api, jetbox_operator;
