@@ -4,7 +4,7 @@
 #   curl -H 'Content-Type: application/json' -d '{"subject": "jobs.echo", "payload": {"n": 1}}' http://127.0.0.1:8080/jobs
 #   psql postgres://jetbox:jetbox@127.0.0.1:5432/jetbox \
 #     -c "INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.echo', '{\"n\":1}')"
-# To use your own handlers, list them in jetbox.yaml, and run "docker compose restart worker" after each change.
+# To use your own handlers, list them in jetbox.yaml, and run "docker compose restart relay worker" after each change.
 # The password is not secret, so all ports are bound to the loopback interface. Do not use this file in production.
 x-jetbox: &jetbox
   image: jetbox

@@ -259,3 +259,15 @@ func TestEvery_SuggestsAnIntervalForAStepThatIsTooLarge(t *testing.T) {
 		}
 	}
 }
+
+func TestEvery_RefusesAnExpressionThatEndsWithTheYear(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	for _, expr := range []string{"0 12 * * ? *", "0/15 * * * ? *", "0 8 ? * 2 *"} {
+		_, inSQL := db.Exec(t.Context(), `SELECT jetbox.every('a', $1, 'jobs.a', '1')`, expr)
+		_, inGo := cron.Parse(expr, "UTC")
+		if inGo == nil || inSQL == nil || !strings.HasSuffix(inGo.Error(), "the year") || !strings.Contains(inSQL.Error(), inGo.Error()) {
+			t.Errorf("%q: Go says %v and Postgres says %v, want both to explain the fields", expr, inGo, inSQL)
+		}
+	}
+}

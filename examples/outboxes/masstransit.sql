@@ -18,7 +18,7 @@ BEGIN
 		PERFORM jetbox.enqueue(subject, body, message_id => m."MessageId");
 	END IF;
 END $$;
-CREATE FUNCTION masstransit_to_jetbox() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+CREATE FUNCTION masstransit_to_jetbox() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT AS $$ BEGIN
 	PERFORM masstransit_enqueue(NEW);
 	RETURN NULL;
 END $$;

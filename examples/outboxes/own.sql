@@ -1,6 +1,7 @@
 -- Migrates from a custom outbox table; fill in your table and column names. A trigger copies each new row into jetbox's
 -- outbox in the same transaction. Stop the program that has been publishing the table, and then run this script. CREATE
 -- TRIGGER blocks writers until the COMMIT, so no row is missed or copied twice.
+-- A row without a payload, or whose type is not a valid subject, aborts the writer's transaction: convert such values in both places.
 BEGIN;
 CREATE FUNCTION to_jetbox() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
 	INSERT INTO jetbox.outbox (message_id, subject, key, payload) VALUES (NEW.id, 'jobs.' || NEW.type, NEW.aggregate_id, NEW.payload::json);

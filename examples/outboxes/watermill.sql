@@ -31,7 +31,7 @@ BEGIN
 		CASE WHEN bytes IS NULL THEN coalesce(body, 'null') END, bytes
 	FROM json_each_text(CASE WHEN json_typeof(metadata) = 'object' THEN metadata END) m; -- a message without metadata has the JSON value null
 END $$;
-CREATE FUNCTION watermill_to_jetbox() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+CREATE FUNCTION watermill_to_jetbox() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT AS $$ BEGIN
 	PERFORM watermill_enqueue(TG_ARGV[0], NEW.uuid, NEW.metadata::json, NEW.payload);
 	RETURN NULL;
 END $$;

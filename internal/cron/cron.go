@@ -106,14 +106,15 @@ func normalize(expr string) (string, error) {
 		}
 		return "", errors.New("expected @yearly, @monthly, @weekly, @daily, @hourly, or @every with a duration such as 10s or 1h30m")
 	}
-	parts := strings.Split(strings.ReplaceAll(expr, "?", "*"), " ")
+	parts := strings.Split(expr, " ")
 	if len(parts) == len(fields)-1 {
 		parts = append([]string{"0"}, parts...)
 	}
 	if len(parts) != len(fields) {
 		return "", errors.New("expected 5 fields: minute, hour, day of the month, month, day of the week; or 6 that begin with the second")
 	}
-	parts[5] = lastWeekday.ReplaceAllString(parts[5], "${1}#L${2}")
+	parts[3] = strings.ReplaceAll(parts[3], "?", "*")
+	parts[5] = lastWeekday.ReplaceAllString(strings.ReplaceAll(parts[5], "?", "*"), "${1}#L${2}")
 	for i, part := range parts {
 		if err := checkField(i, part); err != nil {
 			return "", fmt.Errorf("the %s is %q: %w", fields[i].name, part, err)
@@ -128,6 +129,9 @@ func normalize(expr string) (string, error) {
 // checkField returns an error unless text is valid as the field with the index i.
 func checkField(i int, text string) error {
 	f, alone := fields[i], []string{"*", "*", "*", "*", "*", "*"}
+	if strings.Contains(text, "?") { // AWS's expressions have it here, and would run far too often
+		return errors.New("use ? only for the day of the month or of the week; six fields begin with the second, and do not end with the year")
+	}
 	if n := lastStep(text); n > f.size && n*f.units <= 99999 { // @every accepts five digits
 		return fmt.Errorf("a step cannot be larger than %d: for a fixed interval, use @every %d%s", f.size, n*f.units, f.unit)
 	}

@@ -65,7 +65,9 @@ BEGIN
 		(5, 'month', 1, 12, 12, 730, 'h', '{jan,feb,mar,apr,may,jun,jul,aug,sep,oct,nov,dec}', ' or jan to dec'),
 		(6, 'day of the week', 0, 7, 7, 24, 'h', '{sun,mon,tue,wed,thu,fri,sat}', ' or sun to sat, optionally followed by #1 to #5 or #L')
 	) AS v (n, name, lowest, highest, size, units, unit, names, more) WHERE v.n = i;
-	IF step > f.size AND step * f.units <= 99999 THEN
+	IF strpos(fields[i], '?') > 0 THEN
+		wrong := 'use ? only for the day of the month or of the week; six fields begin with the second, and do not end with the year';
+	ELSIF step > f.size AND step * f.units <= 99999 THEN
 		wrong := format('a step cannot be larger than %s: for a fixed interval, use @every %s%s', f.size, step * f.units, f.unit);
 	ELSIF jetbox.cron_values(fields[i], f.lowest, f.highest, f.names) IS NULL THEN
 		wrong := format('expected %s to %s%s, such as *, 5, 1-5, */2 or 1,3', f.lowest, f.highest, f.more);
@@ -87,7 +89,7 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.plain_cron(typed text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
 	expr CONSTANT text := btrim(regexp_replace(translate(typed, chr(160), ' '), '[[:space:]]+', ' ', 'g')); -- chr(160) is a no-break space
-	fields text[] := string_to_array(translate(expr, '?', '*'), ' ');
+	fields text[] := string_to_array(expr, ' ');
 	has_seconds CONSTANT boolean := cardinality(fields) = 6;
 	plain text[];
 	wrong text;
@@ -101,7 +103,8 @@ BEGIN
 		wrong := 'expected 5 fields: minute, hour, day of the month, month, day of the week; or 6 that begin with the second';
 	ELSE
 		fields := CASE WHEN has_seconds THEN fields ELSE '0'::text || fields END;
-		fields[6] := regexp_replace(fields[6], '([0-7]|[A-Za-z]{3})[Ll](?=,|$)', chr(92) || '1#L', 'g');
+		fields[4] := translate(fields[4], '?', '*');
+		fields[6] := regexp_replace(translate(fields[6], '?', '*'), '([0-7]|[A-Za-z]{3})[Ll](?=,|$)', chr(92) || '1#L', 'g');
 		plain := ARRAY (SELECT jetbox.cron_field(expr, fields, i) FROM generate_series(1, 6) i);
 		IF (fields[4] LIKE '*%' OR fields[6] LIKE '*%') AND NOT EXISTS (
 			SELECT FROM unnest(jetbox.cron_values(fields[4], 1, 31, '{}')) day,

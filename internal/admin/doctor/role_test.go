@@ -139,7 +139,7 @@ func TestPostgres_SaysHowToKeepOutTheUsersOfAnotherDatabase(t *testing.T) {
 	db := plain(t)
 	stranger := member(t, plain(t), "jetbox_producer").Config().Copy()
 	stranger.Database = db.Database
-	owner := connect(t, db)
+	owner, relay := connect(t, db), member(t, db, "jetbox_relay")
 	execute(t, owner, `GRANT CONNECT ON DATABASE `+db.Database+` TO jetbox_producer`)
 	f := find(examine(t, db, doctor.Config{}), "shared_roles")
 	_, fix, ok := strings.Cut(f.Fix, "run: ")
@@ -153,6 +153,7 @@ func TestPostgres_SaysHowToKeepOutTheUsersOfAnotherDatabase(t *testing.T) {
 	if _, err := pgx.ConnectConfig(t.Context(), stranger); !database.IsForbidden(err) {
 		t.Errorf("the other database's user connects with %v, want it to be refused", err)
 	}
+	connect(t, relay.Config())
 }
 
 func TestPostgres_ResolvesAFunctionNameAsAWorkerDoes(t *testing.T) {

@@ -112,7 +112,8 @@ SELECT 'warning', 'shared_roles',
 		(SELECT min(datname) FROM others), current_database()),
 	format('as the owner of the database, add any missing users to the GRANT and run: GRANT CONNECT ON DATABASE %1$I TO %2$s; REVOKE CONNECT ON DATABASE %1$I FROM %3$s',
 		current_database(), (SELECT string_agg(quote_ident(u.rolname), ', ' ORDER BY u.rolname) FROM pg_roles u WHERE u.rolname = session_user OR u.rolcanlogin AND NOT u.rolsuper AND u.oid IN (
-			SELECT s.refobjid FROM pg_shdepend s JOIN pg_database here ON here.oid = s.dbid WHERE here.datname = current_database())),
+			SELECT s.refobjid FROM pg_shdepend s JOIN pg_database here ON here.oid = s.dbid WHERE here.datname = current_database()
+			UNION SELECT a.usesysid FROM pg_stat_activity a WHERE a.datname = current_database())), -- a daemon's user may own nothing here
 		string_agg(DISTINCT CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END, ', '))
 FROM pg_database d, aclexplode(coalesce(d.datacl, acldefault('d', d.datdba))) a
 WHERE d.datname = current_database() AND a.privilege_type = 'CONNECT' AND (a.grantee = 0 OR a.grantee IN (SELECT oid FROM shared))
