@@ -168,6 +168,9 @@ func (f Facts) withWorkerReports(h Holdup, s subject) Holdup {
 		if w.Stream == s.stream.Name && (s.consumer == nil || w.Consumer == s.consumer.Name) && (w.Ended || d.IsReportingTrouble()) {
 			return withReport(h, d)
 		}
+		if s.Unhandled && w.Stream == s.stream.Name && !d.Dead() && h.Command != "" {
+			h.Next = "The running workers have no handler for it. Check that they read your jetbox.yaml, or start its worker with"
+		}
 		for pattern, queue := range w.Unselected {
 			if !d.Dead() && streams.Covers(pattern, s.Subject) {
 				h.Next, h.Command = "Its handler is in queue "+queue+". Start a process with --queues "+queue, ""

@@ -96,6 +96,15 @@ func TestFind_SaysWhatTheWorkersReportAboutASubjectWithoutOne(t *testing.T) {
 	}
 }
 
+func TestFind_SuspectsTheFileOfARunningWorkerThatLacksAHandler(t *testing.T) {
+	t.Parallel()
+	f := healthy()
+	f.Activity[0].Unhandled, f.Daemons = true, []daemon.Alive{{Details: daemon.Details{Stream: "JOBS", Consumer: "worker"}}}
+	if got := about(f, holdups.NoWorker); len(got) != 1 || !strings.Contains(got[0].Next, "Check that they read your jetbox.yaml") {
+		t.Errorf("found %+v, want advice about the file", got)
+	}
+}
+
 func TestFind_SummarizesTheSubjectsThatItDoesNotList(t *testing.T) {
 	t.Parallel()
 	f := healthy()
