@@ -169,7 +169,7 @@ func exploreTheCharts(t *testing.T, i *installation, b *browser) {
 	run(b, chromedp.MouseEvent("mouseMoved", center[0], center[1]))
 	testenv.Eventually(t, "the value under the pointer", func() bool { return shown() == "34 done" })
 	b.click("Show the charts as a table")
-	b.see("\t34\t0\t0\t0\t-\t-\t-\t-\n")
+	b.see("\t34\t0\t0\t0\t0\t-\t-\t-\t-\n")
 }
 
 func findTheErrorsOfRecoveredJobs(t *testing.T, i *installation, b *browser) {
