@@ -119,7 +119,7 @@ export class Jetbox<Tx extends Db, Db = Tx> {
   private checkPriorities(job: Definition<Tx>, declared: PreparedJob['kind'] | undefined): void {
     const { priority, next, onDeclined, onDead } = job.options ?? {}
     if (declared && declared.options.priority !== priority) {
-      throw new JetboxError(`job ${job.name}: priority applies when a job is enqueued: move it to declare()`)
+      warn(`job ${job.name}: priority applies when a job is enqueued: move it to declare()`)
     }
     const fix = missingLimit({ ...job, options: job.options ?? {} }, this.options)
     checkPriority(`job ${job.name}`, priority, fix)
