@@ -90,7 +90,7 @@ func newSQLCall(ctx context.Context, db database.DB, role, function string) (c s
 var (
 	readsPayload  = regexp.MustCompile(`(?i)\bpayload\b`)
 	answersToNULL = regexp.MustCompile(`(?i)\bpayload_bytes\b|\bpayload\s+IS\b|\bcoalesce\b`)
-	enqueues      = regexp.MustCompile(`(?i)\boutbox|\benqueue\b|\bjetbox\.(after|cancel)\b`)
+	enqueues      = regexp.MustCompile(`(?i)\boutbox|\benqueue\b|\bjetbox\.(after|cancel|cancel_each)\b`)
 )
 
 func (c *sqlCall) find(ctx context.Context, tx pgx.Tx, function string) error {
