@@ -35,7 +35,7 @@ export function adapter<Tx extends Db, Db>(given: Driver<Tx, Db>): Database<Tx, 
   async function query(db: Db, sql: string, params: (string | null)[]): Promise<Row[]> {
     if (driver.methods && !driver.methods.some(name => typeof Object(db)[name] === 'function')) {
       const fix = "check that the first argument is a transaction or client from the adapter's database library"
-      throw new JetboxError(`jetbox has received something that cannot run its statement: ${fix}`)
+      throw new JetboxError(`jetbox cannot run its statement on the object that it was given: ${fix}`)
     }
     return driver.query(db, sql, params)
   }

@@ -1,4 +1,4 @@
-// Runs transactions, and decides whether they have committed. This is the only module that decides that.
+// Runs transactions, and determines whether they have committed. No other module makes that decision.
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Row } from './database.js'
 import { abortedError, ask, type Driver, endedError, type Guarded, type Work } from './driver.js'
@@ -75,7 +75,7 @@ export async function commit<Tx, Result>(
   return prepared.result
 }
 
-/** Throws unless a transaction has committed, although its library has failed with `error` while it was committing. */
+/** Called when the library has failed with `error` during a commit. Throws unless the transaction has committed anyway. */
 async function requireCommitted<Tx>(
   driver: Driver<Tx, unknown>,
   identity: Identity | undefined,
@@ -113,7 +113,7 @@ const statusSeconds = 5
 async function statusOf<Tx>(driver: Driver<Tx, unknown>, identity: Identity): Promise<Row> {
   const finished = new AbortController()
   const timeout = sleep(statusSeconds * 1000, undefined, { signal: finished.signal }).then(() => {
-    throw new JetboxError(`Postgres has not answered within ${statusSeconds} seconds`)
+    throw new JetboxError(`Postgres did not respond within ${statusSeconds} seconds`)
   })
   return Promise.race([pollStatus(driver, identity), timeout]).finally(() => finished.abort())
 }
@@ -126,7 +126,7 @@ async function pollStatus<Tx>(driver: Driver<Tx, unknown>, { xid, session }: Ide
       const [row = {}] = await ask(driver, statusSQL, [xid, session])
       if (last || row.status !== 'in progress' || row.connected !== 'true') return row
     } catch (cause) {
-      if (last) throw new JetboxError(`cannot ask Postgres about transaction ${xid}`, { cause })
+      if (last) throw new JetboxError(`cannot get the status of transaction ${xid}`, { cause })
     }
     await sleep(delay)
   }

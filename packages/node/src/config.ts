@@ -95,7 +95,7 @@ function checkGroups<Tx>(jobs: Definition<Tx>[], groups: Record<string, Rule>): 
   }
 }
 
-/** Returns the entries of the section `subjects`, each with the change that would give it a limit. */
+/** Returns the entries of the section `subjects`, each with advice on how to add a limit to it. */
 function rules<Tx>(jobs: Definition<Tx>[], { groups = {}, limit, config }: Shared): { entry: Section; fix: string }[] {
   return [
     ...jobs
@@ -115,7 +115,7 @@ function rules<Tx>(jobs: Definition<Tx>[], { groups = {}, limit, config }: Share
 
 const addLimit = (place: string): string => `add limit: { atOnce: 16 } to ${place}`
 
-/** Returns the change that gives a job a limit for its priorities, or undefined if it has such a limit. */
+/** Returns advice on adding the limit that a job's priorities need, or undefined if the job already has one. */
 export function missingLimit<Tx>(job: Definition<Tx>, shared: Shared): string | undefined {
   // As in the daemon, the longest pattern applies, and then the one with the fewest wildcards.
   const literal = (pattern: string): number => pattern.replace(/[*>]/g, '').length

@@ -26,7 +26,7 @@ export type Address = { DATABASE_URL: string | undefined } | { DATABASE_URL_FILE
 const refreshInterval = 15_000
 const passwordSeconds = 10
 
-/** Returns the current settings. If their function is slow, this calls it again, and takes the first answer of any call. */
+/** Returns the current settings. If the function that supplies them is slow, this calls it again and uses the first result. */
 async function insist(
   current: () => Promise<Connection>,
   warn: (message: string) => void,
@@ -42,7 +42,7 @@ async function insist(
     if (connection) return connection
     signal?.throwIfAborted()
     warn(
-      `cannot get a new database password, because its function has not returned within ${passwordSeconds} seconds: calling it again`,
+      `cannot get a new database password, because the password function has not returned within ${passwordSeconds} seconds: calling it again`,
     )
   }
 }

@@ -47,7 +47,7 @@ export class Guard {
   private usedAfterCommit = false
   private released: Promise<void> | undefined
   private markEnded = (): void => {}
-  /** Without a listener, a lost connection ends the process. The next statement reports it. */
+  /** Without a listener, a lost connection would crash the process. The next statement reports the error instead. */
   private readonly survive = (): void => {}
 
   constructor(private readonly real: Client) {
@@ -69,7 +69,7 @@ export class Guard {
     return work().finally(() => this.reasonsNotToCommit--)
   }
 
-  /** Fails the transaction if a rollback to a savepoint follows, because that could undo the job's answer alone. */
+  /** Makes any later rollback to a savepoint fail the transaction, as it could undo the job's answer but not its changes. */
   keepLaterStatements(): void {
     this.mayRollBackToSavepoint = false
   }

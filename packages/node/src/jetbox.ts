@@ -32,7 +32,7 @@ export class Jetbox<Tx extends Db, Db = Tx> {
   private readonly declared = new Set<string>()
   private readonly jobs = new Map<string, Definition<Tx>>()
   private readonly middleware: Middleware<Tx>[] = []
-  /** By subject. A job that is only declared has no entry, because the worker may define its limit. */
+  /** Advice on adding a limit, by subject. A job that is only declared has no entry, as the worker may define its limit. */
   private readonly missingLimits = new Map<string, string | undefined>()
   private readonly producer: Producer<Db>
   private readonly tests: TestRunner<Tx, Db>

@@ -179,7 +179,7 @@ function expiry(time: Date, label: string): string {
 }
 
 function warnAboutExpiry(name: string): void {
-  const fix = 'pass on only the headers that you name, and use the option expiresAt if the job should expire'
+  const fix = 'forward only the headers that you need, and use the option expiresAt if the job should expire'
   warnOnce(`job ${name} was enqueued with ${expiryHeader} in its headers, so it expires at that time: ${fix}`)
 }
 

@@ -1,4 +1,4 @@
-// A library forgets its implicit transaction when that ends, so code that a handler has left running writes outside of it.
+// A library forgets its implicit transaction once it ends, so code that a handler has left running writes outside the transaction.
 // That is harmless after a commit. After a rollback, the job's retry would repeat those writes.
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { endedError } from './driver.js'

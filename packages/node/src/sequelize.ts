@@ -29,7 +29,7 @@ interface Internals {
 
 const isolationLevel = 'READ COMMITTED' as Transaction.ISOLATION_LEVELS
 
-/** Gives tx a guarded client for good, because its savepoints can ask for the client at any time. */
+/** Gives tx a guarded client permanently, because its savepoints can ask for the client at any time. */
 function protect(db: Sequelize, tx: Transaction): Guard {
   const internals = tx as Transaction & Internals
   const real = internals.connection

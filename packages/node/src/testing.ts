@@ -136,7 +136,7 @@ export class TestRunner<Tx extends Db, Db> {
       this.middleware,
     )
     await resume(this.database, tx, start as Start)
-    await this.database.query(tx, startJobSQL(''), []) // the job has returned, so its name is cleared
+    await this.database.query(tx, startJobSQL(''), []) // the job has returned, so clear its ID
 
     const next = declined ? job.options.onDeclined : job.options.next
     if (!next) return

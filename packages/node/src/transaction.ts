@@ -48,7 +48,7 @@ const [alreadyEnded, otherTransaction, lockNotAvailable] = ['JB002', 'JB006', '5
 const inline = (sql: string, params: string[]): string =>
   sql.replace(/\$(\d)/g, (_, n) => `E'${params[n - 1]?.replace(/['\\]/g, '$&$&')}'`)
 
-/** Like startSQL, but also names the job that the transaction is running, which jetbox.cancel then spares. */
+/** Like startSQL, but also sets the ID of the running job, so that jetbox.cancel does not cancel that job. */
 export const startJobSQL = (id: string): string =>
   `${startSQL}, ${inline(`set_config('jetbox.message', $1, true) AS job`, [id])}`
 

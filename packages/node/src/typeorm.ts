@@ -10,7 +10,7 @@ import { fromPool, type Pool } from './source.js'
 
 export type Executor = EntityManager | DataSource | QueryRunner
 
-/** A statement outside of a transaction needs a new query runner, so that is where leftover code waits. */
+/** A statement outside of a transaction needs a new query runner, so leftover code is made to wait in new runners. */
 const implicitScope = (dataSource: DataSource): Scope =>
   scopeOf(dataSource, scope => {
     const create = dataSource.createQueryRunner.bind(dataSource)
