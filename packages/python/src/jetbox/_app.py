@@ -139,7 +139,7 @@ class Jetbox(Client[Tx]):
         Daemon(["migrate", "up"], self._environment()).wait(lambda line: logger.info(line.decode().rstrip()))
 
     async def amigrate(self) -> None:
-        """Like migrate, without blocking the event loop, on which an asynchronous password function then runs."""
+        """Like migrate, but does not block the event loop. An asynchronous password function runs on that loop."""
         loop = asyncio.get_running_loop()
         adapter(self._db)._note_caller()
 
@@ -154,7 +154,8 @@ class Jetbox(Client[Tx]):
 
         Raises JetboxError if the daemon cannot start or dies.
         """
-        on_main_thread = threading.current_thread() is threading.main_thread()  # which prints an uncaught exception
+        # The main thread prints an uncaught exception. In other threads, arun logs it.
+        on_main_thread = threading.current_thread() is threading.main_thread()
         asyncio.run(self._run(handle_signals=True) if on_main_thread else self.arun())
 
     async def arun(self, *, handle_signals: bool = True) -> None:

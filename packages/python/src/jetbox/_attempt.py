@@ -28,7 +28,7 @@ Send = Callable[[str], None]
 STARTED = '{"type":"started",'  # the prefix of the line that reports the start of a job
 
 _BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
-_NAME_JOB = "set_config('jetbox.message', %s::text, true)"  # jetbox.cancel spares the job that it names
+_NAME_JOB = "set_config('jetbox.message', %s::text, true)"  # jetbox.cancel does not cancel the job with this ID
 # A change to a session's setting is undone by a rollback, so the setting later shows whether a handler has committed.
 _START = f"""SELECT concat_ws(' ', set_config('jetbox.committed', pg_current_xact_id()::text, false),
 pg_backend_pid() || '/' || pg_current_xact_id()::xid, current_setting('role')) FROM {_NAME_JOB}"""

@@ -26,8 +26,9 @@ def on_application_loop(awaitable: Awaitable[T]) -> T:
     if loop := application_loop.get():
         return asyncio.run_coroutine_threadsafe(limited(awaitable), loop).result()
     warn_once(
-        "an asynchronous function for the database connection is running on a temporary event loop, which breaks a "
-        "client that it keeps: await amigrate instead of calling migrate, or pass a synchronous function as url"
+        "an asynchronous function for the database connection is running on a temporary event loop, which breaks "
+        "any client that the function reuses between calls: "
+        "await amigrate instead of calling migrate, or pass a synchronous function as url"
     )
     return in_thread(lambda: asyncio.run(limited(awaitable))).result()
 

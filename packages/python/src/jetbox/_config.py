@@ -104,7 +104,7 @@ def has_limit(rule: Mapping[str, Any]) -> bool:
 
 
 def missing_limit(name: str, options: Mapping[str, Any], shared: Mapping[str, Rule], extra: Any) -> str | None:
-    """Return the change that gives a job a limit for its priorities, or None if it has such a limit."""
+    """Return advice on adding the limit that a job's priorities need, or None if the job already has one."""
     rules: list[tuple[str, Mapping[str, Any], str]] = [
         (f"jobs.{pattern}", rule, f'add "at_once": 16 to {pattern} in rules') for pattern, rule in shared.items()
     ]
@@ -125,7 +125,7 @@ def _shared_rule(pattern: str, rule: Rule, jobs: Collection[Definition]) -> dict
     members = [job for job in jobs if matches(pattern, job.name)]
     if not members:
         raise JetboxError(f"{pattern} in rules matches no job: use * for one whole part of a name, or > for the rest")
-    # The rule for all jobs is a default, unless a job with its own rule would silently leave a shared order.
+    # A job may override the rule for ">", unless that rule is ordered: the job would silently lose that ordering.
     for job in members if pattern != ">" or rule.get("ordered") else ():
         if own := [key for key, value in _pick(job, Rule.__optional_keys__).items() if value]:
             raise JetboxError(

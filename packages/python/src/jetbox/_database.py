@@ -106,18 +106,18 @@ class Adapter:
         """Write the changes that a handler has left pending."""
 
     def _note_caller(self) -> None:
-        """Remember what jobs need from the context of the code that starts a worker or runs them in a test."""
+        """Capture the context that jobs need from the caller, which is starting a worker or running jobs in a test."""
 
     def _test_context(self, tx: Any) -> Context:
         """Return the context for a job that a test runs with its transaction tx."""
         return Context()
 
     def _job_scope(self, in_test: bool) -> Scope:
-        """Enclose each attempt of a job, including its transaction."""
+        """Wrap each attempt of a job, including its transaction."""
         return nullcontext()
 
     def _lent(self, tx: Any) -> Scope:
-        """Enclose a job's code, for which tx is the library's ambient transaction. Afterwards, it cannot reach tx."""
+        """Make tx the library's ambient transaction while a job's code runs. Afterwards, that code cannot use tx."""
         return nullcontext()
 
     def _on_commit(self, tx: Any, callback: Callable[[], None]) -> None:
@@ -227,8 +227,8 @@ class SQL:
 
 
 def mark_outcome_unknown(error: Exception) -> None:
-    """Explain the error of a COMMIT that got no response. It keeps its class, which the application may catch."""
-    message = f"{_UNKNOWN}: check that before you repeat it ({error.args[-1] if error.args else type(error).__name__})"
+    """Explain the error of a COMMIT that got no response. The error keeps its class, so callers can still catch it."""
+    message = f"{_UNKNOWN}: find out before you repeat it ({error.args[-1] if error.args else type(error).__name__})"
     error.args = (message,)
     if isinstance(error, OSError):
         error.strerror = message

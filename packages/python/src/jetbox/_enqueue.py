@@ -87,7 +87,7 @@ def _warn_about_expiry(job: NewJob) -> None:
     if job.headers.get(EXPIRY_HEADER, job._expiry) != job._expiry:
         warn_once(
             "the job %s was enqueued with Job-Expires-At in its headers, so it expires at that time: "
-            "pass on only the headers that you name, and use the option expires_at if the job should expire",
+            "forward only the headers that you need, and use the option expires_at if the job should expire",
             job.name,
         )
 

@@ -52,7 +52,7 @@ class Joined:
         return self.connection
 
     def share(self) -> None:
-        """Run the session's methods one at a time, because tasks that expect a session each will use it."""
+        """Serialize the session's methods, because it is shared by tasks that each expect their own session."""
         for name in _SESSION_METHODS:
             setattr(self._session, name, self._guard.serialized(getattr(self._session, name)))
 
@@ -73,7 +73,7 @@ class Joined:
             raise
 
     def is_taken_over(self) -> bool:
-        """Report whether the application has called commit or rollback on the connection, which was still open."""
+        """Report whether the application has called commit or rollback on the connection while it was open."""
         connection = self.connection
         return connection.get_transaction() is not self._transaction and not (
             connection.invalidated or connection.closed

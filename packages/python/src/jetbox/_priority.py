@@ -19,7 +19,7 @@ def priority_headers(priority: int | None) -> dict[str, str]:
 
 
 def check_priority(name: str, priority: object, fix: str | None) -> None:
-    """Refuse a priority that is invalid or has no effect. fix adds the limit that the job lacks, if it lacks one."""
+    """Refuse a priority that is invalid or has no effect. If the job has no limit, fix says how to add one."""
     if priority is None:
         return
     if isinstance(priority, bool) or not isinstance(priority, int) or abs(priority) > 100:

@@ -42,7 +42,7 @@ class JobRegistry:
             self._job.reset(token)
 
     def test_context(self, session: Any) -> Context:
-        """If a test's session is the scoped one, return a context in which it stays so, whatever the job's scope."""
+        """Return a context in which the test's session, if it is the scoped session, is returned in every scope."""
         context = Context()
         with suppress(RuntimeError, LookupError):  # the test is outside of any scope
             if self._registry.has() and self._registry() is session:

@@ -53,7 +53,7 @@ def first_source(choose: Callable[[], Source], stopped: threading.Event) -> Sour
         try:
             return with_timeout(choose)
         except TimeoutError:
-            logger.warning("could not get the database password (TimeoutError), so its function is called again")
+            logger.warning("could not get the database password (TimeoutError), so the function is called again")
         if stopped.wait(1):
             return None
 

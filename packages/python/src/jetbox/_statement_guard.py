@@ -96,7 +96,7 @@ class StatementGuard:
         self._revoked = True
 
     def serialized(self, function: Callable[..., object]) -> Callable[..., object]:
-        """Return a function that excludes the statements of other threads and tasks while it runs."""
+        """Wrap function so that other threads and tasks cannot run statements while it is running."""
 
         def call(*args: Any, **kwargs: Any) -> object:
             with self.lock:

@@ -16,7 +16,7 @@ from ._threads import Threads
 
 
 def check_configuration(config: Mapping[str, Any], env: Mapping[str, str]) -> None:
-    """Raise the error with which the daemon would refuse to start. It connects to nothing."""
+    """Raise the error with which the daemon would refuse to start. This opens no connections."""
     daemon = Daemon(["up", "--stdio"], {**env, "DATABASE_URL": "postgresql://unused.invalid", "DATABASE_URL_FILE": ""})
     daemon.send(json.dumps({"protocol": 1, "config": config, "variables": list(env), "check": True}))
     try:

@@ -100,7 +100,7 @@ def _detach(handle: Any, *, failed: bool) -> None:
     if handle.__dict__ is not lease.connection.__dict__:
         return
     handle.__dict__ = lease.connection.__dict__ | {"_pipeline": None}
-    if _blocks(lease.connection) != lease.blocks:  # whoever leaves such a block later would reach the connection
+    if _blocks(lease.connection) != lease.blocks:  # exiting such a block later would use the connection
         taken_over = lease.connection.pgconn.transaction_status == TransactionStatus.IDLE
         if lease.discard:  # otherwise the connection belongs to a test
             lease.connection.pgconn.finish()
@@ -118,7 +118,7 @@ def _close_if_changed(connection: Any, blocks: tuple[object, ...]) -> None:
 
 @contextmanager
 def _watching_commit(connection: Any) -> Iterator[Callable[[], None]]:
-    """Enclose a transaction block. It yields a function to call last in that block, while holding the lock."""
+    """Wrap a transaction block. Yields a function to call at the end of that block, while holding the lock."""
     committing = False
 
     def before_commit() -> None:
@@ -340,5 +340,5 @@ class AsyncPsycopg(_Pooled):
             async with await self._connect() as connection:
                 return await self.aquery(connection, sql, params)
 
-        # A loop of its own also works while a handler is blocking that of the application.
+        # A separate event loop works even while a handler is blocking the application's loop.
         return on_application_loop(query()) if self._has_password_function() else asyncio.run(query())

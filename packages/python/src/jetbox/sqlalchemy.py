@@ -53,7 +53,7 @@ def _ending(joined: Joined) -> Iterator[None]:
 
 @contextmanager
 def _revoking(joined: Joined) -> Iterator[None]:
-    """Enclose a job's code, which must not end the transaction."""
+    """Wrap a job's code, which must not end the transaction."""
     try:
         with _ending(joined):
             yield
@@ -236,7 +236,7 @@ class SQLAlchemy(_Sessions):
             with self._app_context():
                 yield
         finally:
-            if self._registry and self._registry.is_local() and not in_test:  # as after a request
+            if self._registry and self._registry.is_local() and not in_test:  # as at the end of a web request
                 self._scoped.remove()
 
     @contextmanager
@@ -294,7 +294,7 @@ class AsyncSQLAlchemy(_Sessions):
         try:
             yield
         finally:
-            if self._registry and self._registry.is_local() and not in_test:  # as after a request
+            if self._registry and self._registry.is_local() and not in_test:  # as at the end of a web request
                 await self._scoped.remove()
 
     @asynccontextmanager
@@ -316,7 +316,7 @@ class AsyncSQLAlchemy(_Sessions):
             calls_application = self._has_password_function()
         except CannotPass:  # the engine has a creator
             calls_application = True
-        # A loop of its own also works while a handler is blocking that of the application.
+        # A separate event loop works even while a handler is blocking the application's loop.
         return on_application_loop(query()) if calls_application else asyncio.run(query())
 
     def _parameters(self) -> dict[str, Any]:

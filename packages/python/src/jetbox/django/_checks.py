@@ -56,7 +56,7 @@ def _check_worker(alias: str, create_worker: Callable[[], Jetbox[None]]) -> Iter
     """Ask the daemon, which is the authority on values and on their combinations."""
     try:
         binary()
-    except JetboxError as error:  # a web process does not need it
+    except JetboxError as error:  # only a warning, because a web process does not need the binary
         yield checks.Warning(f"The options of TASKS[{alias!r}] were not checked: {error}.", id="jetbox.W007")
         return
     try:

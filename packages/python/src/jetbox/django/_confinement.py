@@ -1,4 +1,4 @@
-"""Keeps a task's code from using its connection too late, and warns if it uses another thread's connection."""
+"""Keeps a task's code from using its connection after the task ends, and warns if it uses another thread's."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -13,7 +13,7 @@ from .._daemon import warn_once
 from .._database import ENDED
 from .._outcomes import JetboxError
 
-_owner: ContextVar[Any] = ContextVar("jetbox_connection", default=None)  # that of the running transactional task
+_owner: ContextVar[Any] = ContextVar("jetbox_connection", default=None)  # the transactional task's connection
 
 
 class _EndedCursor:
@@ -26,7 +26,7 @@ class _EndedCursor:
 
 @contextmanager
 def confined(wrapper: Any) -> Iterator[None]:
-    """Enclose a task's code. Afterwards, the cursors that it has created no longer reach the connection."""
+    """Wrap a task's code. Afterwards, the cursors that it has created can no longer use the connection."""
     cursors: WeakSet[Any] = WeakSet()
 
     def track(make: Callable[[Any], Any], raw: Any) -> Any:

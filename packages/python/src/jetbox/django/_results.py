@@ -42,7 +42,7 @@ def update(result: TaskResult, **fields: Any) -> None:
 
 
 def with_priority(task: Task, headers: Mapping[str, str]) -> Task:
-    """Return task with the priority of one job. Task.using would refuse a header that has no effect."""
+    """Return task with the priority in a job's headers. Task.using would refuse a priority that has no effect."""
     if (priority := priority_of(headers)) != task.priority:
         task = copy(task)
         object.__setattr__(task, "priority", priority)
