@@ -1,6 +1,6 @@
 -- +goose Up
 ALTER TABLE jetbox.inbox_retention
-	ADD first_week date; -- the start of the oldest partition that the inbox has ever had, so no earlier ID can have been dropped with one
+	ADD first_week date; -- the start of the oldest partition that the inbox has ever had, so no earlier ID can have been forgotten
 
 -- An existing inbox began one retention period before the schema was installed. That time is unknown if the database was upgraded
 -- from the first release, which leaves the version 1 in jetbox.migration. No database is older than 2026.

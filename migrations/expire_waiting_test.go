@@ -37,7 +37,7 @@ func TestExpiry_UsesNoTurnTokenOrSlot(t *testing.T) {
 		t.Run(tt.column, func(t *testing.T) {
 			t.Parallel()
 			db := withQueue(t, tt.column, tt.value)
-			const late = 2100 // more than one call ends
+			const late = 2100 // more jobs than a single call can end
 			must(t, db, `INSERT INTO jetbox.waiting (id, message_id, pattern, line, key, subject, payload, due_at, headers)
 				SELECT nextval('jetbox.outbox_id_seq'), jetbox.uuidv7(), 'jobs.a', $1::text, nullif($1, ''), 'jobs.a', '1', now(), json_build_object('Job-Expires-At', now())
 				FROM generate_series(1, $2::int)`, tt.line, late)

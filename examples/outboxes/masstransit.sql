@@ -23,7 +23,7 @@ CREATE FUNCTION masstransit_to_jetbox() RETURNS trigger LANGUAGE plpgsql SET sea
 	RETURN NULL;
 END $$;
 CREATE TRIGGER to_jetbox AFTER INSERT ON "OutboxMessage" FOR EACH ROW EXECUTE FUNCTION masstransit_to_jetbox();
--- A consumer's messages stay in the table until all of them have been sent. InboxState records how far it has got.
+-- A consumer's messages stay in the table until all of them have been sent. InboxState records which of them have been sent.
 DO $$ BEGIN
 	PERFORM masstransit_enqueue(m) FROM "OutboxMessage" m WHERE NOT EXISTS (SELECT FROM "InboxState" s
 		WHERE (s."MessageId", s."ConsumerId") = (m."InboxMessageId", m."InboxConsumerId") AND s."LastSequenceNumber" >= m."SequenceNumber")

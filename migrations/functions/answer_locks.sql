@@ -130,7 +130,7 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS
 $$;
 
 -- first_open_answer uses binary search to find a message among ids that an open transaction has answered. It returns an array
--- with that ID, or an empty array. It remains only for calls of answered that began under schema 250.
+-- with that ID, or an empty array. It is needed only by calls to jetbox.answered that are still running the code of schema 250.
 CREATE OR REPLACE FUNCTION jetbox.first_open_answer(ids uuid[]) RETURNS uuid[] LANGUAGE plpgsql AS $$
 DECLARE
 	half int;

@@ -36,7 +36,7 @@ BEGIN
 		IF least(first, last) < lowest OR greatest(first, last) > highest THEN
 			RETURN NULL;
 		END IF;
-		IF first > last THEN -- as from 22 to 2
+		IF first > last THEN -- the range wraps around, as in 22-2
 			last := last + highest - lowest + 1;
 		END IF;
 		IF step NOT BETWEEN 1 AND size THEN
@@ -47,7 +47,8 @@ BEGIN
 	RETURN nullif(found, '{}');
 END $$;
 
--- cron_field checks one of the six fields of expr, counting from the second, and returns it without the steps that select only one value.
+-- cron_field checks field i of the six fields of expr, where field 1 is the seconds. It returns the field without
+-- any steps that select only one value.
 CREATE OR REPLACE FUNCTION jetbox.cron_field(expr text, fields text[], i int) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
 	f record;

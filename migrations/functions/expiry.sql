@@ -26,8 +26,9 @@ BEGIN
 	RETURN NULL;
 END $$;
 
--- expire_waiting ends up to most expired jobs of a pattern that have no turn, and returns whether it should be called again before
--- the pattern's turns are given. A job that is running, has an answer, or is being cancelled or answered is left to a worker.
+-- expire_waiting ends a pattern's expired jobs that have no turn. The argument "most" limits their number. It returns whether
+-- it should be called again before the pattern's turns are given out. A job that is running, has an answer, or is being
+-- cancelled or answered is left to a worker.
 --
 -- It records each job under the name of a consumer, as a worker would. On a work queue, that counts for all consumers.
 CREATE OR REPLACE FUNCTION jetbox.expire_waiting(wanted text, most int) RETURNS boolean LANGUAGE plpgsql AS $$

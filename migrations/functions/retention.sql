@@ -12,7 +12,7 @@
 --   - when it is recorded before its partition has been created: see check_pin.
 --
 -- An ID whose partition has never existed cannot have been forgotten, so it is recorded in inbox_foreign even without a pin. One hash
--- in 64 looks like a UUIDv7, usually of another century.
+-- in 64 looks like a UUIDv7, usually with a timestamp in another century.
 
 -- id_day returns the UTC day in a UUIDv7, or -infinity for any other ID.
 CREATE OR REPLACE FUNCTION jetbox.id_day(id uuid) RETURNS date LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
