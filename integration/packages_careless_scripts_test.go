@@ -16,7 +16,7 @@ import (
 //	save        Store the effect Label, N with a helper of the ORM, such as findOrCreate. Without one, run SQL.
 //	sleep       Sleep for N milliseconds, even if the job times out or is cancelled.
 //	throw       Throw an error with the message "nothing is left".
-//	commit      Commit the transaction, as a service would that believes it owns it.
+//	commit      Commit the transaction, like a service that believes it owns the transaction.
 //	rollback    Roll it back in the same way.
 //	savepoint   Run the block in a nested transaction.
 //	try         Run the block, and ignore its error.
@@ -36,7 +36,7 @@ func around(do string, block ...handlerStep) handlerStep {
 	return handlerStep{Do: do, Blocks: [][]handlerStep{block}}
 }
 
-// String returns a short form for the reports of failures.
+// String returns a short form for failure reports.
 func (st handlerStep) String() string {
 	switch {
 	case st.Blocks != nil:
@@ -49,7 +49,7 @@ func (st handlerStep) String() string {
 
 var throwStep = handlerStep{Do: "throw"}
 
-// script is the body of one attempt. Its effects have its label, and are numbered from 1 to writes.
+// script is the body of one attempt. Its effects carry the script's label, and are numbered from 1 to writes.
 type script struct {
 	label  string
 	steps  []handlerStep
@@ -170,7 +170,7 @@ func (w *scriptWriter) request() *carelessJob {
 	return job
 }
 
-// carelessJob returns a job of the kind careless or direct, whose first attempt usually meets a fault. If Postgres is going to
+// carelessJob returns a job of the kind careless or direct, whose first attempt usually runs into a fault. If Postgres is going to
 // crash, the job does not end its own transaction, because the manual allows its changes to be repeated in that case.
 func (w *scriptWriter) carelessJob(kind string, crashes bool) *carelessJob {
 	job := w.newJob(kind)

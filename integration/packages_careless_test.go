@@ -1,6 +1,6 @@
 package integration_test
 
-// This file runs generated handlers that use their transactions carelessly, while a witness serves requests from the same pool.
+// This file runs generated handlers that use their transactions carelessly, while well-behaved code (the witness) serves requests from the same pool.
 // To check an adapter, run survivesCarelessHandlers with an application whose pool has six connections to DATABASE_URL, whose
 // option url is DIRECT_URL, and which defines these jobs:
 //
@@ -35,7 +35,7 @@ var (
 	carelessSeeds = flag.Int("careless-seeds", 0, "the number of seeds for the generator of careless handlers (default 6, or 2 with TEST_REDUCED)")
 )
 
-// The directory makes each crash happen only once, because a crash would undo a row.
+// A marker directory ensures that each crash happens only once. A marker row would be lost in the crash.
 const carelessSQL = `
 CREATE FUNCTION crash_once(seed int) RETURNS int LANGUAGE plpgsql AS $$ BEGIN
 	EXECUTE format('COPY (SELECT WHERE false) TO PROGRAM %L', format('if mkdir crash-%s; then kill -9 $PPID; fi', seed));
@@ -153,12 +153,12 @@ func (d *deployment) runWave(worker *process.Process, w *scriptWriter, v *wave) 
 	return v
 }
 
-// advance enqueues or cancels the jobs for which that is due, and returns the unfinished jobs. It can be repeated after a crash.
+// advance enqueues or cancels the jobs that are ready for it, and returns the unfinished jobs. It can be repeated after a crash.
 func (d *deployment) advance(jobs []*carelessJob) ([]*carelessJob, error) {
 	const (
 		cancelSQL = `INSERT INTO cancelled SELECT $1 WHERE CASE WHEN EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND (classid, objid) = (0, $2)) THEN jetbox.cancel($1) END`
 		endedSQL  = `SELECT message_id::text FROM jetbox.inbox WHERE message_id = ANY ($1) UNION SELECT message_id::text FROM jetbox.dead_letter WHERE message_id = ANY ($1)`
-		// This takes a transaction ID, so that the IDs that a crash has lost are soon used again.
+		// This takes a transaction ID, so that the IDs that were lost in a crash are soon reused.
 		retrySQL = `SELECT pg_current_xact_id(), ARRAY (SELECT jetbox.send_again(message_id) FROM jetbox.failed_attempt WHERE retry_at > now() + '2s' AND message_id = ANY ($1))`
 	)
 	ctx, ids := d.t.Context(), []string{}

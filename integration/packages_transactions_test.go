@@ -239,7 +239,7 @@ func startFaultyProxy(t *testing.T, database string) *faultyProxy {
 
 var beginStatement = regexp.MustCompile(`(?i)(begin|start transaction)[ ;\x00]`)
 
-// loseReplyToCommit is a text that makes the proxy close the client's connection when it forwards the COMMIT of that transaction.
+// loseReplyToCommit is a marker. If a transaction contains it, the proxy closes the client's connection when it forwards that transaction's COMMIT.
 const loseReplyToCommit = "lose the reply"
 
 // forward reports every error to the client by closing its connection.

@@ -14,7 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/schedules"
 )
 
-// scheduler releases the jobs whose time has come. It runs beside the periodic maintenance, so that a slow task cannot delay them.
+// scheduler releases the jobs that are due. It runs concurrently with the periodic maintenance, so that a slow task cannot delay them.
 type scheduler struct {
 	conns   postgres.Borrower
 	upkeep  *upkeep

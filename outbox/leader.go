@@ -334,7 +334,7 @@ func (l *leader) beat(ctx context.Context, due chan<- struct{}, pause func()) er
 	for wait.Sleep(ctx, l.beatEvery()) {
 		var rest time.Duration
 		if l.atRest() {
-			if time.Now().Before(next) && l.lease.Rests() { // otherwise Wake has begun an ordinary term, which would expire
+			if time.Now().Before(next) && l.lease.Rests() { // after Wake, the lease has its normal duration and must be renewed
 				continue
 			}
 			rest = l.cfg.FallbackPoll + l.cfg.Lease
@@ -357,7 +357,7 @@ func (l *leader) beat(ctx context.Context, due chan<- struct{}, pause func()) er
 	return nil
 }
 
-// atRest reports whether the relay has published nothing for so long that the upkeep has checked twice for lost messages.
+// atRest reports whether the relay has published nothing for so long that the maintenance tasks have checked twice for lost messages.
 func (l *leader) atRest() bool {
 	const quiet = 2*lookEvery + time.Second
 	return l.bell.Idle(quiet) && !declared.AnyBehind(l.streams) && !declared.AnyRefilled(l.streams, quiet)

@@ -53,7 +53,7 @@ func (c upCommand) runWith(ctx context.Context, w console, s *settings) error {
 	return errors.Join(c.runAll(ctx, w, s, &own), own.close())
 }
 
-// check notes the mistakes in the settings, and returns the servers to use. It connects to nothing.
+// check records any errors in the settings, and returns the servers to use. It opens no connections.
 func (c upCommand) check(s *settings) servers {
 	own := servers{dir: dataDir(c.DataDir, s.env), nats: s.nats.Redacted(), member: fleet.Config{
 		Owner: s.relay.Owner, Logger: s.log, Advertise: s.env.or(c.Advertise, "JETBOX_ADVERTISE"),

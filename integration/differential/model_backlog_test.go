@@ -22,7 +22,7 @@ var (
 	dueBesideBacklog = parseScript("handler subject=backlog via=http takes=4s queue=backlog; handler subject=due via=sql; " +
 		"send name=backlog subject=backlog count=90; stall-maintenance seconds=19; send name=due subject=due count=2 delay=6s; " +
 		"wait seconds=18; cancel subject=backlog")
-	// expiredBacklog puts a job behind many expired ones under a rate limit. It needs no wait, because the test waits for stalls at its end.
+	// expiredBacklog puts a job behind many expired ones under a rate limit. It has no final wait, because the test waits for stalls after every script.
 	expiredBacklog = parseScript("handler subject=codes via=sql; rule subject=codes per-second-per-key=1; wait seconds=3; " +
 		"send name=late subject=codes count=90 keys=z expires=-1s; send name=fresh subject=codes count=1 keys=z")
 )
@@ -94,7 +94,7 @@ func keepsItsLeader(h *history, report reporter) {
 	}
 }
 
-// hasExpiredUnstarted reports whether j expired before w without ever running, so that it may hold no other job back.
+// hasExpiredUnstarted reports whether j expired before w without ever running, in which case it must not delay any other job.
 func hasExpiredUnstarted(h *history, j *job, w span) bool {
 	return j.expires != 0 && j.expires < w.from && len(j.runs) == 0 && !j.failsUnseen() && len(j.answers) == 0 && !h.happened(w, j, cancelInTransaction)
 }

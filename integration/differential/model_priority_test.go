@@ -29,8 +29,8 @@ func (g *generator) addPriorities(s script) script {
 	return slices.Insert(s, afterStart(s), backlog...)
 }
 
-// priority returns the priority with which the job was sent. A batch's final job and a further page do not have the headers of their group,
-// which leaves their messages empty.
+// priority returns the priority with which the job was sent. A batch's final job and a follow-up page do not inherit their group's
+// headers, so their field "messages" is empty.
 func (j *job) priority() int { return j.messages.priority }
 
 // servesTheMostUrgent checks rule 11. Less urgent jobs may still start if they had their turns already, or got them together with the urgent job.

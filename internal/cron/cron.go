@@ -129,7 +129,7 @@ func normalize(expr string) (string, error) {
 // checkField returns an error unless text is valid as the field with the index i.
 func checkField(i int, text string) error {
 	f, alone := fields[i], []string{"*", "*", "*", "*", "*", "*"}
-	if strings.Contains(text, "?") { // AWS's expressions have it here, and would run far too often
+	if strings.Contains(text, "?") { // a six-field AWS expression ends with the year, so it would be misread and run far too often
 		return errors.New("use ? only for the day of the month or of the week; six fields begin with the second, and do not end with the year")
 	}
 	if n := lastStep(text); n > f.size && n*f.units <= 99999 { // @every accepts five digits

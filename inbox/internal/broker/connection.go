@@ -142,7 +142,7 @@ func (c *Connection) pull(ctx context.Context, n int, accept func(*delivery.Deli
 	receive := func(m jetstream.Msg) {
 		if c.receive(ctx, m, accept); c.inflight.isFull() {
 			wait.Signal(full)
-			<-draining // until then, Consume would request more messages
+			<-draining // block until draining has begun, or Consume would request more messages
 		}
 	}
 	consuming, err := c.consumer.Consume(receive,

@@ -48,7 +48,7 @@ type Delivery struct {
 	Called      bool // the handler has been called for this delivery, although the call may have been rolled back
 	AnswerRaced bool // a transaction for this delivery has been rolled back because of an answer
 	SelfAnswers bool // the handler seems to answer its own job in the worker's transaction
-	CallSize    int  // if not zero, the maximum size of a call with this message; set after a call with it has failed
+	CallSize    int  // if not zero, the maximum size of a handler call that includes this message; set after such a call has failed
 	broken      int  // how many consecutive transactions lost their Postgres connection while running this delivery
 
 	// BehindSuspect is set with MustWait if another crash suspect is running. The message's next turn is then delayed, because it

@@ -176,7 +176,7 @@ func (t *Transaction) undoCall(ctx context.Context, tx *savepointTx, ds []*deliv
 }
 
 // aroundFailure returns the calls for the other messages of a call in which ds[i] has failed. The calls for the later messages start
-// small and double in size, so that a handler which fails for every message does not receive the whole rest again after each one.
+// small and double in size, so that a handler which fails for every message does not receive all remaining messages again after each failure.
 func aroundFailure(ds []*delivery.Delivery, i int) [][]*delivery.Delivery {
 	calls := [][]*delivery.Delivery{ds[:i]}
 	for rest, size := ds[i+1:], 2*i+1; len(rest) > 0; size *= 2 {

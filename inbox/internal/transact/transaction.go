@@ -168,13 +168,13 @@ func RunIn(ctx context.Context, tx pgx.Tx, d *delivery.Delivery) error {
 		t.calls.RunOutside(ctx, context.Background(), d)
 	}
 	const setJobSQL = `SELECT pg_catalog.set_config('jetbox.message', $1, true)` // as in guardSQL
-	if err := database.Exec(ctx, tx, "name the running job", setJobSQL, d.Env.ID.String()); err != nil {
+	if err := database.Exec(ctx, tx, "set the ID of the running job", setJobSQL, d.Env.ID.String()); err != nil {
 		return err
 	}
 	if err := t.Run(ctx, t.Triage([]*delivery.Delivery{d}), nil); err != nil {
 		return err
 	}
-	return database.Exec(ctx, tx, "forget the running job", setJobSQL, "")
+	return database.Exec(ctx, tx, "clear the ID of the running job", setJobSQL, "")
 }
 
 // teachUUID configures conn to send a uuid.UUID, such as Message.ID, as 16 bytes. Otherwise pgx converts it to a string

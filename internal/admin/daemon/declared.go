@@ -30,7 +30,7 @@ type Declared struct {
 
 	leader       string
 	wasStored    map[string]bool
-	missingSince map[string]time.Time // starts again with each new leader
+	missingSince map[string]time.Time // reset whenever the leader changes
 	overdue      []string             // the declarations whose grace period is over
 }
 

@@ -9,7 +9,8 @@ import (
 )
 
 // cancelledSQL estimates how many of the outbox rows after @from belong to unfinished jobs, for each subject that has cancelled jobs among
-// them. It looks up about @sample rows of each subject in the inbox. It reads no rows unless a job has been cancelled since the first one was enqueued.
+// them. It looks up about @sample rows of each subject in the inbox. It reads no rows unless a job has been cancelled since
+// the first of those rows was enqueued.
 const cancelledSQL = `
 WITH job AS MATERIALIZED (
 	SELECT id, message_id, subject FROM jetbox.outbox WHERE id > @from AND EXISTS (
@@ -37,7 +38,7 @@ func discountCancelled(ctx context.Context, conn *pgx.Conn, counts map[string]*s
 		Complete              bool // all rows of the backlog were counted
 	}
 	estimates := map[string]estimate{}
-	for subject, c := range counts { // the samples are the only evidence for a subject that cancelledSQL does not reach
+	for subject, c := range counts { // fall back to the samples for subjects that cancelledSQL does not return
 		estimates[subject] = estimate{Unfinished: c.Sampled, Cancelled: c.Cancelled}
 	}
 	err := database.ReadByIndex(ctx, conn, func(tx pgx.Tx) error {

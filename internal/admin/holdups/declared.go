@@ -23,7 +23,7 @@ func (f Facts) notStored() []Holdup {
 	slices.Sort(missing)
 	return []Holdup{{
 		Level: Stopped, Check: NotStored, What: "Some rules or schedules have no effect: " + strings.Join(slices.Compact(missing), ", ") + ".",
-		Why:  "The " + process + " declares them, but only a relay stores rules and schedules in Postgres, and the leader has another configuration.",
+		Why:  "The " + process + " declares them, but only a relay stores rules and schedules in Postgres, and the leader has a different configuration.",
 		Next: "Restart the relay and the workers with the same jetbox.yaml",
 	}}
 }

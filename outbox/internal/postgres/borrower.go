@@ -17,7 +17,7 @@ const (
 	keepOpen       = 20 * time.Second // how long an unneeded connection stays open, and the retry delay after a refused connection
 )
 
-// Borrower provides the connection for work that must not wait for the leader's periodic tasks. It borrows their connection if that is
+// Borrower provides the connection for work that must not wait for the leader's periodic tasks. It borrows the tasks' connection if that is
 // free, or if Postgres refuses another one. Otherwise it opens a dedicated connection. Only one goroutine may use it.
 type Borrower struct {
 	Shared *pgx.Conn

@@ -107,7 +107,7 @@ func (g *Giver) Run(ctx context.Context) error {
 			pause = min(2*pause, atRest)
 		}
 		sleep := pause
-		if g.untilDue > 0 { // the leader's signal can be a second late, and a full token bucket would lose that time
+		if g.untilDue > 0 { // the leader's signal can be a second late, and a full token bucket gains no tokens meanwhile
 			sleep = min(pause, g.untilDue+time.Millisecond)
 		}
 		select {
