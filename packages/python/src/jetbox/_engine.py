@@ -35,7 +35,8 @@ def _tls_of_connection(connection: Any) -> str | None:
 
 def connect_parameters(engine: Engine) -> dict[str, Any]:
     """Return the arguments with which engine would now connect, under libpq's names."""
-    if not event.contains(engine, "do_connect", _capture):
+    listeners: Any = engine.dialect.dispatch
+    if _capture not in listeners.do_connect:  # event.contains goes by id(engine), which a later engine can reuse
         event.listen(engine, "do_connect", _capture)
     token, pool = _capturing.set(True), engine.pool.recreate()
     try:
