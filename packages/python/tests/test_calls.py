@@ -156,6 +156,13 @@ class TypeTests(DatabaseTest):
         self.result(define(self.jobs, lambda job: id, "first", next=self.task).enqueue(self.tx))
         self.assertEqual(self.received[0], id)
 
+    def test_a_secret_that_is_masked_for_the_next_step_causes_a_warning(self) -> None:
+        who = Customer(bornOn=date.today(), password=SecretStr("secret"))
+        step = define(self.jobs, lambda job: None, "step")
+        with self.assertLogs("jetbox", "WARNING") as logs:
+            self.result(define(self.jobs, lambda job: who, "masking", next=step).enqueue(self.tx))
+        self.assertIn("asterisks", logs.output[0])
+
     def test_a_value_that_would_not_arrive_is_refused(self) -> None:
         self.assertRaisesRegex(TypeError, "argument id", self.task.enqueue, self.tx, "nonsense")
         who = Customer(bornOn=date.today(), password=SecretStr("secret"))

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from ._arguments import Arguments, Parameters
-from ._daemon import logger
+from ._daemon import logger, warn_once
 from ._job import Job
 from ._outcomes import Declined, Permanent
 from ._types import to_plain
@@ -65,6 +65,12 @@ class Definition:
             raise Permanent(
                 f"the handler has finished, but its result cannot be passed to the next job: {fix}"
             ) from error
+        if '"**********"' in text and self.next_step(result):
+            warn_once(
+                "the result of job %s contains a secret that Pydantic has masked, so the next step receives asterisks: "
+                "return a reference to the secret instead",
+                self.name,
+            )
         if len(text) + (len('{"jetbox.declined" : }') if isinstance(result, Declined) else 0) <= _MAX_RESULT:
             return text
         if self.next_step(result):
