@@ -219,3 +219,32 @@ class AsyncScopedSessionTests(unittest.IsolatedAsyncioTestCase):
         finished.set()
         outcomes = await asyncio.gather(*late, return_exceptions=True)
         self.assertEqual(([type(o) for o in outcomes], effects(step)), ([JetboxError, type(None)], [2, 20, 200]))
+
+    async def test_concurrent_tasks_keep_their_changes_or_fail_the_job(self) -> None:
+        engine, step = create_async_engine(adapters.engine_url("asyncpg")), str(uuid4())
+        self.addAsyncCleanup(engine.dispose)
+        scoped = async_scoped_session(async_sessionmaker(engine), asyncio.current_task)
+        jobs: Jetbox[Any] = Jetbox(AsyncSQLAlchemy(scoped))
+
+        async def pay(id: int, turns: int, rolls_back: bool) -> None:
+            effect = await scoped.get_one(Effect, id)
+            for _ in range(turns):  # so that the change falls into the flush of another task
+                await asyncio.sleep(0.001)
+            effect.n += 1
+            await (scoped.rollback() if rolls_back else scoped.commit())
+
+        @jobs.transactional("scoped.gather", max_attempts=1)
+        async def pay_all(job: Job, session: Any, ids: list[int], rolls_back: bool) -> None:
+            await asyncio.gather(*(pay(id, len(ids) - i, rolls_back and i == 0) for i, id in enumerate(ids)))
+
+        insert = text("INSERT INTO effect (step, n) SELECT :step, 0 FROM generate_series(1, 20) RETURNING id")
+        ids = list(await scoped.scalars(insert, {"step": step}))
+        job_ids = [await pay_all.aenqueue(scoped(), ids, rolls_back) for rolls_back in (False, True)]
+        await scoped.commit()
+        worker = asyncio.create_task(jobs.arun(handle_signals=False))
+        try:
+            states = [(await jobs.await_for(job_id, timeout=60)).state for job_id in job_ids]
+        finally:
+            jobs.stop()
+            await worker
+        self.assertEqual((states, effects(step)), (["done", "dead"], [1] * 20))

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, event
 from sqlalchemy.exc import DBAPIError
 
 from ._database import ABORTED, TAKEN_OVER, sqlstate
@@ -11,6 +11,10 @@ from ._statement_guard import StatementGuard, refuse
 
 _KEY = "jetbox.joined"  # in session.info
 _NO_SAVEPOINT = ("3B001", "25P01")  # the session's savepoint has ended together with the transaction
+_SHARED_ROLLBACK = (
+    "a session was rolled back in a job whose tasks use several sessions, which share one transaction, so the changes "
+    "of other tasks may have been lost: use begin_nested() to recover from an error"
+)
 _SESSION_METHODS = (
     "commit",
     "connection",
@@ -30,7 +34,8 @@ class Joined:
 
     def __init__(self, session: Any, connection: Connection, guard: StatementGuard) -> None:
         self.connection, self._session, self._guard = connection, session, guard
-        self.has_committed = self._ended = self._released = False
+        self.has_committed = self.has_ended = self._released = self._lost_changes = False
+        self._branches: list[Joined] = []
         self._transaction = connection.get_transaction()
         self._choose_bind, self._close = session.get_bind, session.close
         session.get_bind, session.info[_KEY] = self._get_bind, self
@@ -52,12 +57,26 @@ class Joined:
         return self.connection
 
     def share(self) -> None:
-        """Serialize the session's methods, because it is shared by tasks that each expect their own session."""
+        """Run the session's methods one at a time, and not during those of the other sessions on its connection."""
         for name in _SESSION_METHODS:
             setattr(self._session, name, self._guard.serialized(getattr(self._session, name)))
 
+    def add_branch(self, session: Any) -> None:
+        """Join the session of another task or thread. It has no savepoint, so its commit only flushes."""
+        for watched in [session] if self._branches else [session, self._session]:
+            event.listen(watched, "after_rollback", self._note_rollback)
+        self._branches.append(Joined(session, self.connection, self._guard))
+        self._branches[-1].share()
+
+    def _note_rollback(self, session: Any) -> None:
+        self._lost_changes |= not session.in_nested_transaction()
+
     def release(self) -> None:
         """Flush the session, and release its savepoint. A second call does nothing unless there is new work."""
+        if self._lost_changes:
+            raise JetboxError(_SHARED_ROLLBACK)
+        for branch in self._branches:
+            branch.release()
         session = self._session
         if self._released and not (session.in_transaction() or session.new or session.dirty or session.deleted):
             return  # another commit would only run the application's listeners again
@@ -81,17 +100,18 @@ class Joined:
 
     def end(self, *, failed: bool) -> None:
         """Keep or discard the session's work. From then on, only jetbox can use the connection."""
-        if self._ended:
+        if self.has_ended:
             return
-        self._ended = True
+        self.has_ended = True
         try:
             if failed:
                 self._discard()
             else:
                 self._keep()
         finally:
-            self._session.get_bind = self._session.begin = refuse
-            self._session.autobegin = False
+            for session in (joined._session for joined in (self, *self._branches)):
+                session.get_bind = session.begin = refuse
+                session.autobegin = False
             self._guard.revoke()
 
     def _keep(self) -> None:

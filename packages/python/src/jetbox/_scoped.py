@@ -3,9 +3,10 @@
 import asyncio
 import gc
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar
+from dataclasses import dataclass, field
 from typing import Any
 
 from sqlalchemy import Engine
@@ -16,6 +17,25 @@ from ._flask import FlaskExtension
 from ._joined import Joined
 
 
+@dataclass
+class _JobSessions:
+    """The sessions of one transactional job."""
+
+    main: Any
+    joined: Joined | None = None  # None for the session of a test
+    create: Callable[[], Any] | None = None
+    by_scope: dict[object, Any] = field(default_factory=dict)
+
+    def get(self, scope: object) -> Any:
+        """Return the session of a scope. If tasks shared one, a flush by one task could lose another's changes."""
+        if not (self.joined and self.create) or self.joined.has_ended or scope is None:
+            return self.by_scope.get(scope, self.main)
+        if scope not in self.by_scope:
+            session = self.by_scope[scope] = self.create()
+            self.joined.add_branch(getattr(session, "sync_session", session))
+        return self.by_scope[scope]
+
+
 class JobRegistry:
     """Wraps the registry of a scoped session. Outside a transactional job, it changes nothing.
 
@@ -24,7 +44,7 @@ class JobRegistry:
 
     def __init__(self, registry: Any) -> None:
         self._registry = registry
-        self._job: ContextVar[tuple[Any, Joined | None] | None] = ContextVar("jetbox_session", default=None)
+        self._job: ContextVar[_JobSessions | None] = ContextVar("jetbox_session", default=None)
 
     @staticmethod
     def install(scoped: Any) -> "JobRegistry":
@@ -33,9 +53,10 @@ class JobRegistry:
         return registry
 
     @contextmanager
-    def providing(self, session: Any, joined: Joined) -> Iterator[None]:
+    def providing(self, session: Any, joined: Joined, create: Callable[[], Any]) -> Iterator[None]:
+        """Enclose a job's code. create returns another session on the job's connection."""
         joined.share()
-        token = self._job.set((session, joined))
+        token = self._job.set(_JobSessions(session, joined, create, {self._scope(): session}))
         try:
             yield
         finally:
@@ -46,7 +67,7 @@ class JobRegistry:
         context = Context()
         with suppress(RuntimeError, LookupError):  # the test is outside of any scope
             if self._registry.has() and self._registry() is session:
-                context.run(self._job.set, (session, None))
+                context.run(self._job.set, _JobSessions(session))
         return context
 
     def is_local(self) -> bool:
@@ -56,21 +77,27 @@ class JobRegistry:
             return scope is asyncio.current_task
         return isinstance(self._registry, ThreadLocalRegistry) or scope is threading.get_ident
 
-    def _session(self) -> Any:
+    def _sessions(self) -> _JobSessions | None:
         """Work that outlives a commit gets its own session again. After a rollback, it keeps the unusable session."""
         job = self._job.get()
-        return job[0] if job and not (job[1] and job[1].has_committed) else None
+        return job if job and not (job.joined and job.joined.has_committed) else None
+
+    def _scope(self) -> object:
+        try:
+            return getattr(self._registry, "scopefunc", threading.get_ident)()
+        except (RuntimeError, LookupError):  # for example, asyncio.current_task in a thread, or a request's variable
+            return None
 
     def __call__(self) -> Any:
-        session = self._session()
-        return self._registry() if session is None else session
+        job = self._sessions()
+        return job.get(self._scope()) if job else self._registry()
 
     def has(self) -> bool:
         """The job's session does not count, because remove() would discard its pending changes."""
-        return self._session() is None and self._registry.has()
+        return self._sessions() is None and self._registry.has()
 
     def set(self, session: Any) -> None:
-        if self._session() is None:
+        if self._sessions() is None:
             self._registry.set(session)
         else:
             warn_once(
@@ -79,7 +106,7 @@ class JobRegistry:
             )
 
     def clear(self) -> None:
-        if self._session() is None:
+        if self._sessions() is None:
             self._registry.clear()
 
     def __getattr__(self, name: str) -> Any:

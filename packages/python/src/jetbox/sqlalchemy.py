@@ -202,7 +202,10 @@ class _Sessions(Adapter):
         return tx.bind if Joined.of(tx) else tx
 
     def _ambient(self, tx: Any, joined: Joined) -> AbstractContextManager[None]:
-        return self._registry.providing(tx, joined) if self._registry else nullcontext()
+        if not self._registry:
+            return nullcontext()
+        create = partial(self._sessions, bind=tx.bind, join_transaction_mode="rollback_only")
+        return self._registry.providing(tx, joined, create)
 
     def _discarder(self, tx: Any) -> Callable[[], Awaitable[None]] | None:
         if not (joined := Joined.of(tx)):
