@@ -23,8 +23,9 @@ export function adapter<Tx extends Db, Db>(given: Driver<Tx, Db>): Database<Tx, 
     commit(
       driver,
       markSQL,
-      async tx => {
+      async (tx, _rows, _finish, guard) => {
         const result = await work(tx)
+        guard?.keepLaterStatements()
         const [row] = await driver.query(tx, checkSQL, []).catch(explainEnding)
         if (row?.marked !== 'yes') throw endedError()
         return { result, identity: row.xid ? (row as Identity) : undefined }

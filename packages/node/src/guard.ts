@@ -69,7 +69,7 @@ export class Guard {
     return work().finally(() => this.reasonsNotToCommit--)
   }
 
-  /** Makes any later rollback to a savepoint fail the transaction, as it could undo the job's answer but not its changes. */
+  /** Makes any later rollback to a savepoint fail the transaction, as it could undo an awaited write or the job's answer. */
   keepLaterStatements(): void {
     this.mayRollBackToSavepoint = false
   }

@@ -181,6 +181,19 @@ for (const name of Object.keys(libraries)) {
       assert.deepEqual(await written(), [])
     })
 
+    // postgres.js sends its savepoints' statements itself, so jetbox cannot see them.
+    if (!name.includes('postgres'))
+      await t.test('does not resolve if a nested transaction that is not awaited undoes a later write', async () => {
+        const failing = (inner: unknown): Promise<void> => write(inner, 4).then(() => Promise.reject(new Error('no')))
+        const [outcome] = await Promise.allSettled([
+          db.transaction(async tx => {
+            void Promise.allSettled([nest(tx, failing)])
+            await write(tx, 5)
+          }),
+        ])
+        assert.equal((await effects(name)).includes('5'), outcome.status === 'fulfilled')
+      })
+
     await t.test('recovers from an error in a nested transaction', async () => {
       await db.transaction(async tx => {
         await nest(tx, inner => write(inner, 1))
