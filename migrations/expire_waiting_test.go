@@ -57,6 +57,19 @@ func TestExpiry_UsesNoTurnTokenOrSlot(t *testing.T) {
 	}
 }
 
+func TestExpiry_IsRecordedForTheQueueThatHasTheHandler(t *testing.T) {
+	t.Parallel()
+	db := withQueue(t, "at_once", "1")
+	must(t, db, `INSERT INTO jetbox.consumer (stream, name) VALUES ('JOBS', 'worker'), ('JOBS', 'worker-mail');
+		INSERT INTO jetbox.worker_handlers (worker, stream, consumer, subjects, handled)
+		VALUES (gen_random_uuid(), 'JOBS', 'worker-mail', '', '{jobs.a}'), (gen_random_uuid(), 'JOBS', 'worker', '', '{jobs.b}')`)
+	expiring(t, db, "", "-1 second")
+	must(t, db, giveTurnsSQL)
+	if got := ask[string](t, db, `SELECT consumer FROM jetbox.inbox WHERE ended_as = 'expired'`); got != "worker-mail" {
+		t.Errorf("the job has expired for %s, want worker-mail", got)
+	}
+}
+
 func TestExpiry_LeavesAJobToTheWorkerIfItMayEndInAnotherWay(t *testing.T) {
 	t.Parallel()
 	db := withQueue(t, "at_once", "10")

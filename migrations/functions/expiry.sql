@@ -54,7 +54,9 @@ BEGIN
 		SELECT w.message_id, w.subject FROM (SELECT unnest(ids) EXCEPT SELECT jetbox.ended(ids)) AS k (id)
 		CROSS JOIN LATERAL (SELECT w.message_id, w.subject FROM jetbox.waiting w WHERE w.message_id = k.id OFFSET 0) w
 	), reader AS MATERIALIZED (
-		SELECT s.subject, coalesce((SELECT r.consumer FROM jetbox.readers(s.subject) r ORDER BY r.seen_at DESC LIMIT 1), (jetbox.consumer_names())[1]) AS consumer
+		SELECT s.subject, coalesce( -- the filters in jetbox.consumer lag behind the workers' declarations
+			(SELECT d.consumer FROM jetbox.worker_handlers d WHERE jetbox.matches(s.subject, d.handled) ORDER BY d.seen_at DESC LIMIT 1),
+			(SELECT r.consumer FROM jetbox.readers(s.subject) r ORDER BY r.seen_at DESC LIMIT 1), (jetbox.consumer_names())[1]) AS consumer
 		FROM (SELECT DISTINCT j.subject FROM job j) s
 	), recorded AS (
 		INSERT INTO jetbox.inbox (message_id, consumer, day, subject, ended_as)
