@@ -40,6 +40,7 @@ streams:
 #     payload: '{"days": 1}' # JSON, in quotes
 #     key: reports # key and headers work like the outbox columns of the same names
 #     headers: {team: finance}
+#     priority: 0 # from -100 to 100; it needs a rule with at_once or per_second
 #     overlap: skip # skip a run while the previous one is unfinished; use queue to enqueue it anyway
 
 # Ordering and limits. Each rule applies to the subjects that match its pattern. None by default.

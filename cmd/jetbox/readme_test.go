@@ -101,8 +101,8 @@ func TestOrderAndLimits_HasExamplesThatWork(t *testing.T) {
 	for _, sql := range blocks(t, page, "sql") {
 		execute(t, db, sql)
 	}
-	if n := one[int](t, db, `SELECT (SELECT count(*) FROM jetbox.subject) + (SELECT count(*) FROM jetbox.outbox)`); n != 4 {
-		t.Errorf("%d rules and messages, want 1 and 3", n)
+	if n := one[int](t, db, `SELECT (SELECT count(*) FROM jetbox.subject) + (SELECT count(*) FROM jetbox.outbox)`); n != 5 {
+		t.Errorf("%d rules and messages, want 1 and 4", n)
 	}
 	for _, text := range blocks(t, page, "yaml") {
 		if f, err := config.Load(yaml(t, text)); err != nil || len(f.Subjects) != 1 {
