@@ -143,3 +143,17 @@ func TestCancelMany_OmitsAScheduledJobThatAnOpenTransactionIsMoving(t *testing.T
 		}
 	})
 }
+
+// Workers skip the locks on answers until jetbox.answer is first called, and that call must wait for them.
+func TestCancel_DoesNotCountAsTheFirstAnswer(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `SELECT jetbox.see_consumer('JOBS', 'w')`)
+	id := ask[string](t, db, `SELECT jetbox.enqueue('jobs.a', '{}')::text`)
+	if !ask[bool](t, db, `SELECT jetbox.cancel($1)`, id) {
+		t.Fatal("the job was not cancelled")
+	}
+	if ask[bool](t, db, `SELECT jetbox.answers_are_used()`) {
+		t.Error("after a cancellation, answers_are_used is true")
+	}
+}

@@ -184,13 +184,13 @@ BEGIN
 	RAISE EXCEPTION 'message % is older than the inbox''s retention, so it can no longer be answered', id USING ERRCODE = 'JB002';
 END $$;
 
--- answered_subject returns the subject of a message, or NULL if the message is not in the outbox, and points jetbox.answer_hint at
--- its row. The outbox has no B-tree on message_id, and a lookup in its BRIN index takes longer than all the other work of an answer.
--- Messages are answered roughly in the order of their rows, so the function first searches the pages around the hint, then the
--- newest rows, and only then uses the BRIN index.
-CREATE OR REPLACE FUNCTION jetbox.answered_subject(wanted uuid) RETURNS text LANGUAGE plpgsql AS $$
+-- find_subject returns the subject of a message, or NULL if the message is not in the outbox, and points hint_sequence at its
+-- row. The outbox has no B-tree on message_id, and a lookup in its BRIN index takes longer than all the other work of an answer.
+-- Messages are answered or cancelled roughly in the order of their rows, so the function first searches the pages around the hint,
+-- then the newest rows, and only then uses the BRIN index.
+CREATE OR REPLACE FUNCTION jetbox.find_subject(wanted uuid, hint_sequence regclass) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
-	hint CONSTANT bigint := coalesce(pg_sequence_last_value('jetbox.answer_hint'), 0);
+	hint CONSTANT bigint := coalesce(pg_sequence_last_value(hint_sequence), 0);
 	hit record;
 BEGIN
 	SELECT w.subject INTO hit FROM jetbox.waiting w WHERE w.message_id = wanted;
@@ -208,9 +208,14 @@ BEGIN
 	IF NOT FOUND THEN
 		SELECT o.id, o.ctid, o.subject INTO hit FROM jetbox.outbox o WHERE o.message_id = wanted LIMIT 1;
 	END IF;
-	PERFORM setval('jetbox.answer_hint', (greatest(0, (hit.ctid::text::point)[0]::bigint - 1) << 3) | ((hit.id >> 24) & 7)) WHERE FOUND;
+	PERFORM setval(hint_sequence, (greatest(0, (hit.ctid::text::point)[0]::bigint - 1) << 3) | ((hit.id >> 24) & 7)) WHERE FOUND;
 	RETURN hit.subject;
 END $$;
+
+-- answered_subject is find_subject for an answer. It sets jetbox.answer_hint, so start_using_answers must have been called.
+CREATE OR REPLACE FUNCTION jetbox.answered_subject(wanted uuid) RETURNS text LANGUAGE sql AS $$
+	SELECT jetbox.find_subject(wanted, 'jetbox.answer_hint')
+$$;
 
 -- answer_first_attempt is the fast path of answer_early for the usual case: a message of a work queue that is due, and has
 -- neither ended nor been answered. It returns false in all other cases. Starting a statement costs more than running it, so
@@ -480,7 +485,7 @@ END $$;
 REVOKE EXECUTE ON FUNCTION jetbox.adopt_answers(text, uuid[], text[]), jetbox.await_answers(text, uuid[], text[], text[], text[], text[], bytea[], text[], int[], interval[], interval[], text[], text[], text[]),
 	jetbox.end_wait(uuid, text, json), jetbox.answer(uuid, json, text), jetbox.answer_failed(uuid, text, boolean, text),
 	jetbox.answer_early(uuid, text, json, text, boolean), jetbox.open_for(uuid, text[]), jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]), jetbox.end_waits() FROM PUBLIC;
-REVOKE EXECUTE ON FUNCTION jetbox.is_answered(uuid), jetbox.answerable_id(uuid), jetbox.answered_subject(uuid), jetbox.answer_first_attempt(uuid, date, json), jetbox.check_snapshot(uuid, text[]),
+REVOKE EXECUTE ON FUNCTION jetbox.is_answered(uuid), jetbox.answerable_id(uuid), jetbox.find_subject(uuid, regclass), jetbox.answered_subject(uuid), jetbox.answer_first_attempt(uuid, date, json), jetbox.check_snapshot(uuid, text[]),
 	jetbox.answer_job(uuid, text, json), jetbox.finish_job(uuid, text, json), jetbox.store_first_answer(uuid, date, text, json), jetbox.failed_since_snapshot(uuid), jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.open_for(uuid, text[]) TO jetbox_api, jetbox_operator;

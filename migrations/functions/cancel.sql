@@ -43,7 +43,7 @@ BEGIN
 	END IF;
 	-- Most jobs are unfinished and have a consumer here. Such a job needs only its subject, which is much cheaper to find than its status.
 	SELECT 'waiting' AS state, NULL::text AS status, s.subject, false AS has_ended, NULL::text AS waits_for INTO job
-	FROM (SELECT jetbox.answered_subject(wanted) AS subject WHERE jetbox.inbox_covers(day) AND NOT EXISTS (SELECT FROM jetbox.ends(ARRAY[wanted])) OFFSET 0) s
+	FROM (SELECT jetbox.find_subject(wanted, 'jetbox.cancel_hint') AS subject WHERE jetbox.inbox_covers(day) AND NOT EXISTS (SELECT FROM jetbox.ends(ARRAY[wanted])) OFFSET 0) s
 	WHERE EXISTS (SELECT FROM jetbox.readers(s.subject));
 	IF NOT FOUND THEN
 		SELECT s.state, s.status, s.subject, s.place IS NULL AS has_ended, s.waits_for INTO job FROM jetbox.job_status(ARRAY[wanted]) s;
