@@ -30,6 +30,7 @@ var applicationSQL = []string{
 	`SELECT jetbox.enqueue_many(json_build_array(json_build_object('subject', 'jobs.a', 'payload_text', '1', 'key', $1::text)))`,
 	`SELECT jetbox.once_id('jobs.a', $1::text)`,
 	`SELECT jetbox.cancel(jetbox.enqueue('jobs.a', '1', key => $1::text))`,
+	`SELECT jetbox.cancel_each(ARRAY[jetbox.enqueue('jobs.a', '1', key => $1::text)])`,
 	`SELECT jetbox.job(jetbox.enqueue('jobs.a', '1', key => $1::text))`,
 	`SELECT jetbox.schedule('jobs.a', '1', now() + '1 hour', $1::text)`,
 	`SELECT jetbox.reschedule(jetbox.schedule('jobs.a', '1', now() + '1 hour', $1::text), now() + '2 hours')`,
