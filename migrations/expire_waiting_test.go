@@ -66,7 +66,7 @@ func TestExpiry_IsRecordedForTheQueueThatHasTheHandler(t *testing.T) {
 	expiring(t, db, "", "-1 second")
 	must(t, db, giveTurnsSQL)
 	if got := ask[string](t, db, `SELECT consumer FROM jetbox.inbox WHERE ended_as = 'expired'`); got != "worker-mail" {
-		t.Errorf("the job has expired for %s, want worker-mail", got)
+		t.Errorf("the expiry was recorded for consumer %s, want worker-mail", got)
 	}
 }
 

@@ -228,7 +228,7 @@ class AsyncScopedSessionTests(unittest.IsolatedAsyncioTestCase):
 
         async def pay(id: int, turns: int, rolls_back: bool) -> None:
             effect = await scoped.get_one(Effect, id)
-            for _ in range(turns):  # so that the change falls into the flush of another task
+            for _ in range(turns):  # so that the change happens while another task is flushing
                 await asyncio.sleep(0.001)
             effect.n += 1
             await (scoped.rollback() if rolls_back else scoped.commit())

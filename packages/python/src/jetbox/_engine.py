@@ -36,7 +36,8 @@ def _tls_of_connection(connection: Any) -> str | None:
 def connect_parameters(engine: Engine) -> dict[str, Any]:
     """Return the arguments with which engine would now connect, under libpq's names."""
     listeners: Any = engine.dialect.dispatch
-    if _capture not in listeners.do_connect:  # event.contains goes by id(engine), which a later engine can reuse
+    # event.contains is unreliable here: it is keyed by id(engine), and a new engine can reuse the ID of a freed engine.
+    if _capture not in listeners.do_connect:
         event.listen(engine, "do_connect", _capture)
     token, pool = _capturing.set(True), engine.pool.recreate()
     try:

@@ -12,8 +12,8 @@ from ._statement_guard import StatementGuard, refuse
 _KEY = "jetbox.joined"  # in session.info
 _NO_SAVEPOINT = ("3B001", "25P01")  # the session's savepoint has ended together with the transaction
 _SHARED_ROLLBACK = (
-    "a session was rolled back in a job whose tasks use several sessions, which share one transaction, so the changes "
-    "of other tasks may have been lost: use begin_nested() to recover from an error"
+    "the job cannot commit, because one of its sessions was rolled back. Its sessions share one transaction, so other "
+    "tasks' changes may have been lost: to recover from an error, use begin_nested() instead of rollback()"
 )
 _SESSION_METHODS = (
     "commit",
@@ -57,12 +57,15 @@ class Joined:
         return self.connection
 
     def share(self) -> None:
-        """Run the session's methods one at a time, and not during those of the other sessions on its connection."""
+        """Serialize calls to the session's methods, using a lock that all sessions on the connection share."""
         for name in _SESSION_METHODS:
             setattr(self._session, name, self._guard.serialized(getattr(self._session, name)))
 
     def add_branch(self, session: Any) -> None:
-        """Join the session of another task or thread. It has no savepoint, so its commit only flushes."""
+        """Add the session of another task or thread to the transaction.
+
+        That session has no savepoint, so committing it only flushes its changes.
+        """
         for watched in [session] if self._branches else [session, self._session]:
             event.listen(watched, "after_rollback", self._note_rollback)
         self._branches.append(Joined(session, self.connection, self._guard))

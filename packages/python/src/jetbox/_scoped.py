@@ -39,7 +39,8 @@ class _JobSessions:
 class JobRegistry:
     """Wraps the registry of a scoped session. Outside a transactional job, it changes nothing.
 
-    It uses a context variable instead of the application's scope, so that it also covers the tasks that a job starts.
+    It finds the running job through a context variable, so that it also covers the tasks that the job starts. The
+    application's scope then selects one of that job's sessions.
     """
 
     def __init__(self, registry: Any) -> None:
@@ -54,7 +55,10 @@ class JobRegistry:
 
     @contextmanager
     def providing(self, session: Any, joined: Joined, create: Callable[[], Any]) -> Iterator[None]:
-        """Enclose a job's code. create returns another session on the job's connection."""
+        """Make the scoped session return the job's sessions within the with block.
+
+        The create callback returns a new session on the job's connection, and is called once for each further scope.
+        """
         joined.share()
         token = self._job.set(_JobSessions(session, joined, create, {self._scope(): session}))
         try:
@@ -85,7 +89,8 @@ class JobRegistry:
     def _scope(self) -> object:
         try:
             return getattr(self._registry, "scopefunc", threading.get_ident)()
-        except (RuntimeError, LookupError):  # for example, asyncio.current_task in a thread, or a request's variable
+        except (RuntimeError, LookupError):
+            # There is no current scope: for example, scopefunc needs an event loop or a web request, and there is none.
             return None
 
     def __call__(self) -> Any:
