@@ -36,7 +36,7 @@ INTEGRATION = $(shell go list ./integration/...)
 SLOWEST = ./cmd/jetbox ./outbox ./inbox ./embedded ./migrations ./admin $(addprefix ./internal/admin/,dashboard endings api holdups) ./cmd/internal/demo
 ALL = $(shell go list $(SLOWEST) ./... | grep -v -E '/integration(/|$$)')
 # Packages with long property tests are not run with the race detector, because it would slow them down tenfold.
-CORE = $(shell go list ./outbox ./inbox/... ./outbox/... ./internal/... | grep -v -E '/internal/(lab/|admin/|localenv|cron|streams|verdict|partitions)')
+CORE = $(shell go list ./outbox ./inbox/... ./outbox/... ./internal/... | grep -v -E '/internal/(lab/|admin/|host/localenv|job/cron|job/wildcard|nats/streams|verdict|partitions)')
 # The quick tests leave out the internal packages that need servers, because the tests of the public packages cover their features.
 SLOW = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '$$1 ~ "/internal/" && /testenv/ { print $$1 }')
 # test-rest leaves the packages in RACED to test-race. If RACED is empty, it still does not repeat what test-race-short has run.

@@ -27,8 +27,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/database/pool"
-	"github.com/jetboxhq/jetbox/internal/natsconn"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/natsconn"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // User is the person or program that sends a request. Every user can see queues, messages and schedules, but not payloads.

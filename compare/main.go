@@ -24,8 +24,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/jetboxhq/jetbox/internal/host/localenv"
 	"github.com/jetboxhq/jetbox/internal/lab/usage"
-	"github.com/jetboxhq/jetbox/internal/localenv"
 )
 
 // transactions is the number of transactional handlers that run concurrently.

@@ -7,8 +7,8 @@ import (
 	"github.com/jetboxhq/jetbox/embedded"
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/tables/jobfilter"
 )
 
 func TestCancel_FindsAJobByItsConsumerDuringItsFirstAttempt(t *testing.T) {

@@ -27,11 +27,12 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/database/pool"
-	"github.com/jetboxhq/jetbox/internal/datadir"
-	"github.com/jetboxhq/jetbox/internal/fleet"
-	"github.com/jetboxhq/jetbox/internal/natsconn"
+	"github.com/jetboxhq/jetbox/internal/host/datadir"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/fleet"
+	"github.com/jetboxhq/jetbox/internal/nats/natsconn"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 	"github.com/jetboxhq/jetbox/internal/node"
-	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/migrations"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -94,7 +95,7 @@ func (c Config) checkSubjects(handlers []inbox.Handler) error {
 	}
 	var errs []error
 	for _, h := range handlers {
-		if !streams.Overlap(accepted, []string{h.Subject()}) {
+		if !wildcard.Overlap(accepted, []string{h.Subject()}) {
 			errs = append(errs, fmt.Errorf("stream %s does not accept subject %s, so its handler would never run: add the subject to Relay.Streams, or use one that matches %v",
 				name, h.Subject(), accepted))
 		}

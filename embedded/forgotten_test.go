@@ -14,8 +14,8 @@ import (
 	"github.com/jetboxhq/jetbox/embedded"
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
 // dropOldWeeks lets the retention pass for IDs that are two weeks old.

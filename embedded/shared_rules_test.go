@@ -11,8 +11,8 @@ import (
 
 	"github.com/jetboxhq/jetbox/embedded"
 	"github.com/jetboxhq/jetbox/inbox"
-	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/tables/control"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 

@@ -9,8 +9,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/inspect"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
+	"github.com/jetboxhq/jetbox/internal/tables/inspect"
 )
 
 // The declarations in this file are deprecated wrappers around internal packages. They are kept for backward compatibility.

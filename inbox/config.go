@@ -18,8 +18,9 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/layout"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
-	"github.com/jetboxhq/jetbox/internal/streams"
-	"github.com/jetboxhq/jetbox/internal/tracing"
+	"github.com/jetboxhq/jetbox/internal/job/tracing"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // WorkerConfig tunes a Worker. The zero value is ready for production.
@@ -122,9 +123,9 @@ func (c WorkerConfig) Connections() int {
 // Consumes reports whether a worker with this configuration and these handlers receives the messages of subject.
 func (c WorkerConfig) Consumes(subject string, handlers ...Handler) bool {
 	if len(c.OnlyQueues) == 0 && !slices.ContainsFunc(handlers, func(h Handler) bool { return h.queue != "" }) {
-		return streams.FiltersTake(c.withDefaults(handlers).FilterSubjects, subject)
+		return wildcard.FiltersTake(c.withDefaults(handlers).FilterSubjects, subject)
 	}
-	return slices.ContainsFunc(c.withDefaults(handlers).planQueues(handlers), func(p queuePlan) bool { return streams.AnyCovers(p.cfg.FilterSubjects, subject) })
+	return slices.ContainsFunc(c.withDefaults(handlers).planQueues(handlers), func(p queuePlan) bool { return wildcard.AnyCovers(p.cfg.FilterSubjects, subject) })
 }
 
 func (c WorkerConfig) withDefaults(handlers []Handler) WorkerConfig {
@@ -206,7 +207,7 @@ func (c WorkerConfig) ready(handlers []Handler, log *slog.Logger) []*delivery.Ha
 	for i, h := range handlers {
 		list[i] = h.spec.Ready(limits, c.retryDelay(h.spec.Limits), log, tracer)
 		c.wrap(list[i])
-		if j := slices.IndexFunc(handlers[:i], func(o Handler) bool { return streams.Covers(o.Subject(), h.Subject()) }); j >= 0 {
+		if j := slices.IndexFunc(handlers[:i], func(o Handler) bool { return wildcard.Covers(o.Subject(), h.Subject()) }); j >= 0 {
 			log.Warn("this handler is never used, because an earlier handler matches all of its subjects: list the more specific handler first",
 				slog.String("handler", h.Subject()), slog.String("earlier", handlers[j].Subject()))
 		}

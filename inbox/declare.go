@@ -10,7 +10,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 )
 
 // declaration returns the part of the declaration that is common to all queues of a worker. Defaults must already have been applied to
@@ -39,7 +39,7 @@ func (c WorkerConfig) declaration(handlers []Handler, scope []string) store.Decl
 // declaration completes the worker's declaration for this queue.
 func (p queuePlan) declaration(d store.Declaration) *store.Declaration {
 	d.Worker, d.Consumer, d.Filters = uuid.New(), p.cfg.Consumer, p.cfg.FilterSubjects
-	d.Handled, d.Subjects = p.handled, streams.Pattern(p.handled)
+	d.Handled, d.Subjects = p.handled, wildcard.Pattern(p.handled)
 	for _, h := range p.handlers {
 		if h.spec.Outside && h.spec.Then+h.spec.OnDeclined != "" {
 			d.Chained = append(d.Chained, h.Subject())

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // Package internal/verdict decides how these errors affect a message and its retry delay.

@@ -10,8 +10,8 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
-	"github.com/jetboxhq/jetbox/internal/streams"
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
 )
 
 // Handler processes the messages of one subject. Create one with [On], [OnTx], [OnSQLTx], [OnBatch] or [SQLFunction].
@@ -176,7 +176,7 @@ func checkSteps(handlers []Handler) error {
 			}
 			from, to = append(from, h.spec.Subject), append(to, next)
 		}
-		if i := streams.Circle(from, to); i >= 0 {
+		if i := wildcard.Circle(from, to); i >= 0 {
 			errs = append(errs, fmt.Errorf("handler for %s: %s %s forms a cycle, so its jobs would be processed forever", from[i], step, to[i]))
 		}
 	}

@@ -14,8 +14,8 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/call"
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
-	"github.com/jetboxhq/jetbox/internal/enqueue"
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/enqueue"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
 )
 
 // Message is one delivery as a handler sees it.

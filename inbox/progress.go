@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/call"
-	"github.com/jetboxhq/jetbox/internal/progress"
+	"github.com/jetboxhq/jetbox/internal/job/progress"
 )
 
 // Progress reports a handler's progress, which operators can see while it is running. ctx must be the context that was

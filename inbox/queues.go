@@ -10,7 +10,8 @@ import (
 	"strings"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/layout"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -87,7 +88,7 @@ func (c WorkerConfig) planQueues(handlers []Handler) (plans []queuePlan) {
 // default queue keeps a filter unchanged only if it does not overlap another queue's subjects.
 func queueFilters(filters, own, others []string, isDefault bool) (share []string) {
 	for _, filter := range filters {
-		if isDefault && (len(others) == 0 || !streams.Overlap(others, []string{filter})) {
+		if isDefault && (len(others) == 0 || !wildcard.Overlap(others, []string{filter})) {
 			share = append(share, filter)
 			continue
 		}
@@ -123,7 +124,7 @@ func (c WorkerConfig) checkQueues(handlers []Handler) error {
 	for i, h := range handlers {
 		checkKnown("handler for "+h.Subject(), h.queueName())
 		for _, other := range handlers[:i] {
-			if other.queueName() != h.queueName() && streams.Overlap([]string{other.Subject()}, []string{h.Subject()}) {
+			if other.queueName() != h.queueName() && wildcard.Overlap([]string{other.Subject()}, []string{h.Subject()}) {
 				errs = append(errs, fmt.Errorf("the handlers for %s (queue %s) and %s (queue %s) overlap, but a subject can belong to only one queue: replace the wildcard with specific subjects",
 					other.Subject(), other.queueName(), h.Subject(), h.queueName()))
 			}

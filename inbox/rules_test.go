@@ -3,7 +3,7 @@ package inbox_test
 import (
 	"testing"
 
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
 )
 
 func TestWorker_AppliesARuleToMessagesThatWerePublishedBeforeIt(t *testing.T) {

@@ -19,10 +19,10 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/successors"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
-	"github.com/jetboxhq/jetbox/internal/capacity"
-	"github.com/jetboxhq/jetbox/internal/uuidv7"
+	"github.com/jetboxhq/jetbox/internal/job/capacity"
+	"github.com/jetboxhq/jetbox/internal/job/uuidv7"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
 	"github.com/jetboxhq/jetbox/internal/wait"
-	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
 // interruptions are the errors after which the worker abandons its connection and reconnects.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // refuses checks that a worker exits because it is not allowed to use its consumer.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/jetboxhq/jetbox"
 	"github.com/jetboxhq/jetbox/inbox"
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
 )
 
 // Some messages of a transaction fail, and the handlers of other messages try to commit or roll back the transaction.

@@ -14,7 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/progress"
+	"github.com/jetboxhq/jetbox/internal/job/progress"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 

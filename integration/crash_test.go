@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jetboxhq/jetbox/internal/host/process"
 	"github.com/jetboxhq/jetbox/internal/lab/proxy"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/process"
 )
 
 // leadingSQL counts relays that have come to polling.

@@ -15,8 +15,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/jetboxhq/jetbox/internal/job/wire"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
 func TestDotnet_ShipsEachOrderOnceWhileItIsKilled(t *testing.T) {

@@ -14,9 +14,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/jetboxhq/jetbox/internal/host/process"
 	"github.com/jetboxhq/jetbox/internal/lab/proxy"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/process"
 )
 
 func TestMain(m *testing.M) { testenv.Main(m) }

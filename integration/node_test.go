@@ -14,8 +14,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/jetboxhq/jetbox/internal/host/process"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/process"
 )
 
 func newNodeShop(t *testing.T) *shop {

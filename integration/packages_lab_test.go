@@ -11,8 +11,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/jetboxhq/jetbox/internal/host/process"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/process"
 )
 
 // execute runs a program in dir, and returns its output.

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jetboxhq/jetbox/internal/host/process"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/process"
 )
 
 // python has the packages in packages/python/environment.yml. .ci/run sets TEST_PYTHON if it can install them.

@@ -9,9 +9,9 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/host/process"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/process"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
 type claims map[string]func(*deployment)

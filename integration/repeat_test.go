@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jetboxhq/jetbox/internal/host/process"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/process"
 )
 
 // runsSQL has the handler note which time of which schedule a message is for.

@@ -14,8 +14,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/jetboxhq/jetbox/internal/host/process"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/process"
 )
 
 // as returns the lab as someone sees it who logs in with no more than role.

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/jetboxhq/jetbox/internal/host/process"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/process"
 )
 
 // This runs examples/shop unchanged, on ports chosen by the test, while its workers are being killed.

@@ -18,8 +18,8 @@ import (
 	"github.com/jetboxhq/jetbox"
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
 // DB is a *pgxpool.Pool, a *pgx.Conn or a pgx.Tx. For database/sql, pass jetbox.SQL(tx), where tx is a transaction of the

@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/internal/cron"
+	"github.com/jetboxhq/jetbox/internal/job/cron"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/migrations"
 )

@@ -9,8 +9,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/internal/history"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/tables/history"
 )
 
 // backlogSQL returns the backlog in Postgres by subject, and the handlers in the order in which workers match them.
@@ -40,7 +40,7 @@ func (b *backlogSampler) sample(ctx context.Context) error {
 	counts := map[string]*history.Counts{history.All: {At: minute}}
 	for subject, jobs := range bySubject {
 		counts[history.All].Backlog += jobs
-		if i := slices.IndexFunc(handlers, func(h string) bool { return streams.Covers(h, subject) }); i >= 0 {
+		if i := slices.IndexFunc(handlers, func(h string) bool { return wildcard.Covers(h, subject) }); i >= 0 {
 			if counts[handlers[i]] == nil {
 				counts[handlers[i]] = &history.Counts{At: minute, Handler: handlers[i]}
 			}

@@ -8,11 +8,11 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/enqueue"
-	"github.com/jetboxhq/jetbox/internal/inspect"
-	"github.com/jetboxhq/jetbox/internal/streamplan"
+	"github.com/jetboxhq/jetbox/internal/job/enqueue"
+	"github.com/jetboxhq/jetbox/internal/nats/streamplan"
+	"github.com/jetboxhq/jetbox/internal/tables/control"
+	"github.com/jetboxhq/jetbox/internal/tables/inspect"
 )
 
 // The declarations in this file are deprecated wrappers around internal packages. They are kept for backward compatibility.

@@ -18,8 +18,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/jetboxhq/jetbox/internal/enqueue"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/enqueue"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // Dialer opens a NATS connection, which the caller closes. The relay calls it again whenever it restarts after an

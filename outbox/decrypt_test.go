@@ -8,7 +8,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/natsserver"
+	"github.com/jetboxhq/jetbox/internal/nats/natsserver"
 )
 
 // A NATS server with the wrong encryption key reports the stream as missing, and deletes the stream's files if the

@@ -10,8 +10,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox"
-	"github.com/jetboxhq/jetbox/internal/enqueue"
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/enqueue"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
 )
 
 // Message is one message to enqueue.

@@ -6,7 +6,7 @@ import (
 	"log/slog"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/enqueue"
+	"github.com/jetboxhq/jetbox/internal/job/enqueue"
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )

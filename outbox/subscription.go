@@ -11,7 +11,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // Subscription imports the events of another service's stream into this database's outbox. An imported event is an ordinary
@@ -74,7 +75,7 @@ func (c RelayConfig) validateSubscriptions() error {
 			"events must be imported into one of this database's work queue streams, but stream %s is not declared as a work queue", cmp.Or(s.Into, c.Streams[0].Name))
 		for i, declared := range c.Streams {
 			check(s.Dial != nil || declared.Name != s.Stream, "a database cannot subscribe to a stream that it publishes to: remove the stream from the declared streams")
-			check(i == target || declared.Name == s.Stream || len(s.Subjects) == 0 || !streams.Overlap(streams.Carried(declared), s.Subjects),
+			check(i == target || declared.Name == s.Stream || len(s.Subjects) == 0 || !wildcard.Overlap(streams.Carried(declared), s.Subjects),
 				"the declared stream %s has the same subjects: remove them from that stream", declared.Name)
 		}
 	}

@@ -8,10 +8,11 @@ import (
 	"regexp"
 	"slices"
 
-	"github.com/jetboxhq/jetbox/internal/cron"
-	"github.com/jetboxhq/jetbox/internal/enqueue"
-	"github.com/jetboxhq/jetbox/internal/streams"
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/cron"
+	"github.com/jetboxhq/jetbox/internal/job/enqueue"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // These patterns repeat the constraints of the tables jetbox.repeat and jetbox.subject.
@@ -61,7 +62,7 @@ func (c RelayConfig) checkSchedule(r Repeat) error {
 		return err
 	}
 	for _, s := range c.Streams {
-		if streams.FiltersTake(streams.Carried(s), r.Subject) {
+		if wildcard.FiltersTake(streams.Carried(s), r.Subject) {
 			return nil
 		}
 	}

@@ -14,8 +14,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	proc "github.com/jetboxhq/jetbox/internal/host/process"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	proc "github.com/jetboxhq/jetbox/internal/process"
 )
 
 // request sends a request and reads its answer.

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/natsserver"
+	"github.com/jetboxhq/jetbox/internal/nats/natsserver"
 )
 
 // secretly is an installation whose passwords are all the canary, and work. Its

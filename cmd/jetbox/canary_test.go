@@ -10,7 +10,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/natsserver"
+	"github.com/jetboxhq/jetbox/internal/nats/natsserver"
 )
 
 // canary is every secret of these tests: wherever it is seen, one has got out.

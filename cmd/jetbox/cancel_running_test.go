@@ -6,8 +6,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/tables/jobfilter"
 )
 
 func TestCancel_WarnsThatAnErrorFilterSkipsRunningJobs(t *testing.T) {

@@ -12,8 +12,8 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/jetboxhq/jetbox/internal/admin/message"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
 // work starts a relay and a worker, and returns the worker.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/admin/typed"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
+	"github.com/jetboxhq/jetbox/internal/tables/jobfilter"
 )
 
 // contentFlags are the filter flags that depend only on the message itself, and not on its processing history.

@@ -17,7 +17,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/cmd/internal/postgres"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/natsconn"
+	"github.com/jetboxhq/jetbox/internal/nats/natsconn"
 )
 
 type databaseFlags struct {

@@ -11,8 +11,8 @@ import (
 	"sync"
 	"testing"
 
+	daemonprocess "github.com/jetboxhq/jetbox/internal/host/process"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	daemonprocess "github.com/jetboxhq/jetbox/internal/process"
 )
 
 // hook is an endpoint that notes who called, and does what the payload says.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -69,6 +70,22 @@ func TestArchitecture_InternalPackagesPointOneWay(t *testing.T) {
 	for folder := range layers {
 		if packages[folder] == nil {
 			t.Errorf("layers has a line for %s, which does not exist", folder)
+		}
+	}
+}
+
+func TestArchitecture_ThePackageMapIsComplete(t *testing.T) {
+	t.Parallel()
+	page, err := os.ReadFile("../../docs/design.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, packageMap, _ := strings.Cut(string(page), "## Package map")
+	relay, worker, _ := strings.Cut(strings.Split(packageMap, "```")[1], "\ninbox ")
+	for folder := range layers {
+		half, name, _ := strings.Cut(folder, "/internal/")
+		if !strings.Contains(map[string]string{"outbox": relay, "inbox": worker}[half], "\n  "+name+" ") {
+			t.Errorf("the package map in docs/design.md lacks %s", folder)
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/inspect"
+	"github.com/jetboxhq/jetbox/internal/tables/inspect"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 

@@ -12,7 +12,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -78,7 +78,7 @@ func (c resumeSubjectCommand) Run(ctx context.Context, w console) error {
 			return err
 		}
 		for _, other := range remaining {
-			if streams.Overlap(other.Subjects, []string{p.Pattern}) && (other.Key == "" || p.Key == "" || other.Key == p.Key) {
+			if wildcard.Overlap(other.Subjects, []string{p.Pattern}) && (other.Key == "" || p.Key == "" || other.Key == p.Key) {
 				why := ""
 				if other.Cancelling {
 					why = " by a cancellation that is running or was killed"
@@ -109,11 +109,11 @@ func warnIfUnaccepted(ctx context.Context, w console, conn *pgx.Conn, pattern st
 		return fmt.Errorf("check whether a stream accepts the subject: %w", err)
 	}
 	for _, t := range takes {
-		accepted = append(accepted, streams.FromPattern(t)...)
+		accepted = append(accepted, wildcard.FromPattern(t)...)
 	}
-	if !streams.Overlap(accepted, []string{pattern}) {
+	if !wildcard.Overlap(accepted, []string{pattern}) {
 		_, _ = fmt.Fprintf(w.stderr, "warning: no stream accepts %s, so this pause affects no jobs: check the spelling\n", pattern)
-	} else if len(handled) > 0 && !streams.Overlap(handled, []string{pattern}) {
+	} else if len(handled) > 0 && !wildcard.Overlap(handled, []string{pattern}) {
 		_, _ = fmt.Fprintf(w.stderr, "warning: no worker has a handler for %s: check the spelling\n", pattern)
 	}
 	return nil

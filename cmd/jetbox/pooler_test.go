@@ -202,7 +202,7 @@ func TestPgBouncer_InTransactionModeIsRefusedByWhatNeedsASession(t *testing.T) {
 func TestArchitecture_OnlyPackageDatabaseOpensConnections(t *testing.T) {
 	t.Parallel()
 	exempt := []string{
-		"internal/database", "internal/lab", "internal/localenv", "cmd/internal/bench", "cmd/internal/demo", "integration", "examples", "compare",
+		"internal/database", "internal/lab", "internal/host/localenv", "cmd/internal/bench", "cmd/internal/demo", "integration", "examples", "compare",
 		"migrations/tables.go", "cmd/jetbox/cancel.go",
 	}
 	connects := []string{"pgx.Connect", "pgconn.Connect", "pgxpool.New", "stdlib.OpenDB"}

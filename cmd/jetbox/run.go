@@ -18,8 +18,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/typed"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
+	"github.com/jetboxhq/jetbox/internal/tables/jobfilter"
 	"github.com/jetboxhq/jetbox/migrations"
 )
 

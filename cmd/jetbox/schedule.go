@@ -14,7 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/admin/typed"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/inspect"
+	"github.com/jetboxhq/jetbox/internal/tables/inspect"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 

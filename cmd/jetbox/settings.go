@@ -20,10 +20,10 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/api"
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 	"github.com/jetboxhq/jetbox/internal/admin/dashboard"
-	"github.com/jetboxhq/jetbox/internal/fleet"
-	"github.com/jetboxhq/jetbox/internal/natsconn"
+	"github.com/jetboxhq/jetbox/internal/nats/fleet"
+	"github.com/jetboxhq/jetbox/internal/nats/natsconn"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 	"github.com/jetboxhq/jetbox/internal/node"
-	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 

@@ -21,7 +21,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
@@ -68,7 +68,7 @@ func (s *settings) checkHandlers() {
 func (s *settings) checkWorker() {
 	s.checkHandlers()
 	for _, c := range s.relay.Streams {
-		takes := slices.ContainsFunc(c.Subjects, func(p string) bool { return streams.Covers(p, "jobs.echo") })
+		takes := slices.ContainsFunc(c.Subjects, func(p string) bool { return wildcard.Covers(p, "jobs.echo") })
 		if s.builtin() && c.Name == s.worker.Stream && !takes {
 			s.note(fmt.Errorf("worker.handlers is empty, and stream %s does not accept jobs.*, which the built-in handlers need: add your own handlers", c.Name))
 		}

@@ -12,7 +12,8 @@ import (
 	"github.com/jetboxhq/jetbox/cmd/internal/telemetry"
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 type queueFlags struct {
@@ -84,7 +85,7 @@ func (s *settings) maxAttempts(queue string) map[string]int {
 	}
 	attempts := map[string]int{}
 	for i, h := range s.wanted {
-		shadowed := slices.ContainsFunc(s.wanted[:i], func(earlier config.Handler) bool { return streams.Covers(earlier.Subject, h.Subject) })
+		shadowed := slices.ContainsFunc(s.wanted[:i], func(earlier config.Handler) bool { return wildcard.Covers(earlier.Subject, h.Subject) })
 		if shadowed || h.QueueName() != queue {
 			continue
 		}

@@ -11,7 +11,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
+	"github.com/jetboxhq/jetbox/internal/tables/jobfilter"
 )
 
 type showCommand struct {

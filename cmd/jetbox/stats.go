@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/history"
+	"github.com/jetboxhq/jetbox/internal/tables/history"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 

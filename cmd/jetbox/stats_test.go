@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jetboxhq/jetbox/internal/history"
+	"github.com/jetboxhq/jetbox/internal/tables/history"
 )
 
 func TestStats_PrintsEachHandlerOfThePeriod(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/natsserver"
+	"github.com/jetboxhq/jetbox/internal/nats/natsserver"
 )
 
 // replacedNATS is an installation whose relay has published three messages to a NATS server that has since been shut down.

@@ -20,9 +20,9 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/doctor"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
-	"github.com/jetboxhq/jetbox/internal/history"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
+	"github.com/jetboxhq/jetbox/internal/tables/history"
 	"github.com/jetboxhq/jetbox/migrations"
 	"github.com/jetboxhq/jetbox/outbox"
 )

@@ -16,8 +16,8 @@ import (
 
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
 	"github.com/jetboxhq/jetbox/cmd/internal/handlers"
-	"github.com/jetboxhq/jetbox/internal/capacity"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/job/capacity"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 

@@ -13,7 +13,7 @@ import (
 	"os/exec"
 	"os/signal"
 
-	"github.com/jetboxhq/jetbox/internal/localenv"
+	"github.com/jetboxhq/jetbox/internal/host/localenv"
 )
 
 func main() {

@@ -13,8 +13,8 @@ import (
 
 	"github.com/jetboxhq/jetbox/examples/internal/shoptest"
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/host/process"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/process"
 )
 
 // TestMain runs a worker instead of the tests if the test below has started this binary as a subprocess.

@@ -17,7 +17,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 

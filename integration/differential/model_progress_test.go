@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 )
 
 // stallLimit is the longest time that a runnable job is allowed to wait.
@@ -261,7 +261,7 @@ func (p problem) explains(j *job) bool {
 	if p.Subject == "" && p.Check != "consumer_paused" {
 		return true
 	}
-	return streams.Covers(p.Subject, j.subject) || strings.Contains(p.Why, j.subject)
+	return wildcard.Covers(p.Subject, j.subject) || strings.Contains(p.Why, j.subject)
 }
 
 // isHealthy reports whether subject has had jobs, and all of them had certainly ended before l.

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jetboxhq/jetbox/internal/process"
+	"github.com/jetboxhq/jetbox/internal/host/process"
 )
 
 // loss is a way to lose the broker.

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/jetboxhq/jetbox/internal/process"
+	"github.com/jetboxhq/jetbox/internal/host/process"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 

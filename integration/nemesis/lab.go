@@ -18,9 +18,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/jetboxhq/jetbox/internal/host/process"
 	"github.com/jetboxhq/jetbox/internal/lab/failover"
 	"github.com/jetboxhq/jetbox/internal/lab/proxy"
-	"github.com/jetboxhq/jetbox/internal/process"
 	"github.com/jetboxhq/jetbox/migrations"
 )
 

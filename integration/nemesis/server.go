@@ -9,7 +9,7 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/jetboxhq/jetbox/internal/process"
+	"github.com/jetboxhq/jetbox/internal/host/process"
 )
 
 // server is a nats-server as a process of its own.

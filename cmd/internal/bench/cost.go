@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/jetboxhq/jetbox/internal/host/process"
 	"github.com/jetboxhq/jetbox/internal/lab/usage"
-	"github.com/jetboxhq/jetbox/internal/process"
 )
 
 // CostResult is what one job costs at a steady rate, from its INSERT to its effect, with jetbox up and a SQL handler. All values are

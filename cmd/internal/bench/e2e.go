@@ -17,8 +17,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
 	"github.com/jetboxhq/jetbox/internal/wait"
-	"github.com/jetboxhq/jetbox/internal/wire"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 

@@ -23,11 +23,11 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/host/process"
 	"github.com/jetboxhq/jetbox/internal/lab/tempdb"
-	"github.com/jetboxhq/jetbox/internal/natsconn"
-	"github.com/jetboxhq/jetbox/internal/natsserver"
-	"github.com/jetboxhq/jetbox/internal/process"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/natsconn"
+	"github.com/jetboxhq/jetbox/internal/nats/natsserver"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // postgresSettings give a private Postgres memory, and no checkpoint within a round. fsync stays on.

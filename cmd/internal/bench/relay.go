@@ -15,8 +15,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/jetboxhq/jetbox/internal/job/wire"
 	"github.com/jetboxhq/jetbox/internal/wait"
-	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
 // RelayResult compares the relay with the broker's limit, in medians of the rounds.

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/jetboxhq/jetbox/internal/process"
+	"github.com/jetboxhq/jetbox/internal/host/process"
 )
 
 // UpResult compares three setups of jetbox up: the embedded NATS server, an external server, and an in-memory stream. All

@@ -9,7 +9,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // place is the position of an entry in the file.
@@ -85,13 +86,13 @@ func (f File) checkWorkerSubjects(m *mistakes, file string) {
 	held := func(at, what, subject string) {
 		if i >= 0 && len(f.Databases) == 0 {
 			name, carried := declared[i].Name, streams.Carried(declared[i])
-			m.of(at, what)(!streams.Overlap(carried, []string{subject}), "stream %s accepts only %s: change this subject or the stream's subjects. "+
+			m.of(at, what)(!wildcard.Overlap(carried, []string{subject}), "stream %s accepts only %s: change this subject or the stream's subjects. "+
 				"To let a handler finish the events of a removed subscription, keep that subscription with subjects: []", name, strings.Join(carried, ", "))
 		}
 	}
 	for _, h := range f.Worker.Handlers {
 		held(h.at, "handler for "+h.Subject, h.Subject)
-		m.of(h.at, "handler for "+h.Subject)(!streams.Overlap(f.Worker.Subjects, []string{h.Subject}),
+		m.of(h.at, "handler for "+h.Subject)(!wildcard.Overlap(f.Worker.Subjects, []string{h.Subject}),
 			"worker.subjects does not include this subject: add it there, or remove the handler")
 		if i >= 0 && declared[i].Retention != jetstream.WorkQueuePolicy {
 			m.of(h.at, "handler for "+h.Subject)(h.QueueName() != streams.DefaultQueue,
@@ -114,7 +115,7 @@ func (f File) checkSteps(m *mistakes) {
 			m.of(h.at, "handler for "+h.Subject)(next != "" && len(f.Streams) > 0 && f.taking(next) == 0,
 				"%s: no stream accepts %s: add it to the subjects of a stream", key, next)
 		}
-		if i := streams.Circle(from, to); i >= 0 {
+		if i := wildcard.Circle(from, to); i >= 0 {
 			m.of(f.Worker.Handlers[i].at, "handler for "+from[i])(true, "%s: %s forms a cycle, so its jobs would never finish", key, to[i])
 		}
 	}

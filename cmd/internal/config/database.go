@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 )
 
 // Database is one entry of the section databases: an outbox with its own streams. Its URL is a secret, and not here.
@@ -67,7 +67,7 @@ func (f File) checkClash(wrong note, a, b Database) {
 		for _, y := range f.with(b).StreamConfigs() {
 			wrong(x.Name == y.Name, "stream %s already belongs to database %s: each database needs its own streams", y.Name, a.Name)
 			for _, subject := range y.Subjects {
-				wrong(x.Name != y.Name && streams.Overlap(x.Subjects, []string{subject}),
+				wrong(x.Name != y.Name && wildcard.Overlap(x.Subjects, []string{subject}),
 					"stream %s of database %s also accepts %s: give each database its own subjects, such as %s.>", x.Name, a.Name, subject, b.Name)
 			}
 		}

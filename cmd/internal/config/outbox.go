@@ -9,10 +9,11 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/internal/cron"
-	"github.com/jetboxhq/jetbox/internal/enqueue"
-	"github.com/jetboxhq/jetbox/internal/streams"
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/cron"
+	"github.com/jetboxhq/jetbox/internal/job/enqueue"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
@@ -46,7 +47,7 @@ func (f File) checkOutbox(m *mistakes) {
 // taking returns the number of streams that accept messages on subject, which may have wildcards.
 func (f File) taking(subject string) (n int) {
 	for _, s := range f.StreamConfigs() {
-		if streams.Overlap(streams.Carried(s), []string{subject}) {
+		if wildcard.Overlap(streams.Carried(s), []string{subject}) {
 			n++
 		}
 	}
@@ -77,7 +78,7 @@ func (f File) StreamConfigs() []jetstream.StreamConfig {
 func (f File) keepHandled(list []jetstream.StreamConfig, i int) {
 	for _, h := range f.Worker.Handlers {
 		subject := []string{h.Subject}
-		if !slices.ContainsFunc(list, func(c jetstream.StreamConfig) bool { return streams.Overlap(streams.Carried(c), subject) }) {
+		if !slices.ContainsFunc(list, func(c jetstream.StreamConfig) bool { return wildcard.Overlap(streams.Carried(c), subject) }) {
 			list[i] = streams.Importing(list[i], subject)
 		}
 	}

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // Queue is an entry of worker.queues. Omitted settings are inherited from the worker.

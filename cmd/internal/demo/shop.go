@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/host/process"
 	"github.com/jetboxhq/jetbox/internal/lab/proxy"
-	"github.com/jetboxhq/jetbox/internal/process"
 )
 
 // shopSQL is the application. effect has no unique constraint on purpose: it must show a second effect.

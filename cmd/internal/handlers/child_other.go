@@ -5,7 +5,7 @@ package handlers
 import (
 	"syscall"
 
-	"github.com/jetboxhq/jetbox/internal/process"
+	"github.com/jetboxhq/jetbox/internal/host/process"
 )
 
 func childAttr() *syscall.SysProcAttr { return process.Apart() }

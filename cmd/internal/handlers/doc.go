@@ -12,7 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/jetboxhq/jetbox/inbox"
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
 )
 
 // maxResult is the inbox's limit for a result.

@@ -17,8 +17,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/jetboxhq/jetbox/inbox"
-	"github.com/jetboxhq/jetbox/internal/failure"
-	"github.com/jetboxhq/jetbox/internal/tracing"
+	"github.com/jetboxhq/jetbox/internal/job/failure"
+	"github.com/jetboxhq/jetbox/internal/job/tracing"
 )
 
 // ExecConfig says which command an exec handler runs.

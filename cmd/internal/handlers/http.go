@@ -21,8 +21,8 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/inbox"
-	"github.com/jetboxhq/jetbox/internal/failure"
-	"github.com/jetboxhq/jetbox/internal/tracing"
+	"github.com/jetboxhq/jetbox/internal/job/failure"
+	"github.com/jetboxhq/jetbox/internal/job/tracing"
 )
 
 // HTTPConfig says what an HTTP handler calls.

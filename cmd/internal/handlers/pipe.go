@@ -14,10 +14,10 @@ import (
 	"unicode/utf8"
 
 	"github.com/jetboxhq/jetbox/inbox"
-	"github.com/jetboxhq/jetbox/internal/capacity"
-	"github.com/jetboxhq/jetbox/internal/failure"
-	"github.com/jetboxhq/jetbox/internal/progress"
-	"github.com/jetboxhq/jetbox/internal/tracing"
+	"github.com/jetboxhq/jetbox/internal/job/capacity"
+	"github.com/jetboxhq/jetbox/internal/job/failure"
+	"github.com/jetboxhq/jetbox/internal/job/progress"
+	"github.com/jetboxhq/jetbox/internal/job/tracing"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/inbox"
-	"github.com/jetboxhq/jetbox/internal/progress"
+	"github.com/jetboxhq/jetbox/internal/job/progress"
 )
 
 // hearProgress passes a pipe to cmd as file descriptor 3, and treats each line written to it as a progress report or a cursor. The

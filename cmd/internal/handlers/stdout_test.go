@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jetboxhq/jetbox/internal/process"
+	"github.com/jetboxhq/jetbox/internal/host/process"
 )
 
 // stalledWriter behaves like a thread that gets no CPU time after its first read.

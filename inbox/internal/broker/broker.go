@@ -13,7 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/layout"
 	"github.com/jetboxhq/jetbox/inbox/internal/metrics"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // Broker opens connections to NATS for one durable consumer. A worker uses the same Broker for its whole lifetime.

@@ -11,7 +11,8 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/layout"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -111,7 +112,7 @@ func (b *Broker) useAsItIs(ctx context.Context, js jetstream.JetStream, p plan, 
 		return nil, cause
 	}
 	info := c.CachedInfo()
-	if len(streams.Unfit(info.Config)) > 0 || b.checkOwner(info) != nil || streams.Gained(streams.Filters(info.Config), layout.Intersect(p.Filters, b.cfg.FilterSubjects)) {
+	if len(streams.Unfit(info.Config)) > 0 || b.checkOwner(info) != nil || wildcard.Gained(streams.Filters(info.Config), layout.Intersect(p.Filters, b.cfg.FilterSubjects)) {
 		return nil, cause
 	}
 	b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "could not adapt the consumer to the other workers, so this worker is using it unchanged",

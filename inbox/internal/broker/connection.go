@@ -16,7 +16,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -247,7 +248,7 @@ func (c *Connection) receive(ctx context.Context, m jetstream.Msg, accept func(*
 // The subject's new consumer delivers them too, so running them here could repeat their external calls.
 func (c *Connection) isForAnotherConsumer(subject string) bool {
 	filters := c.Filters()
-	return c.plan.WorkQueue != nil && *c.plan.WorkQueue && len(filters) > 0 && !streams.AnyCovers(filters, subject)
+	return c.plan.WorkQueue != nil && *c.plan.WorkQueue && len(filters) > 0 && !wildcard.AnyCovers(filters, subject)
 }
 
 func (c *Connection) take(ctx context.Context, d *delivery.Delivery, accept func(*delivery.Delivery)) {

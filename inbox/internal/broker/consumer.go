@@ -14,7 +14,8 @@ import (
 	"github.com/google/uuid"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // madeByJetbox reports whether jetbox created the consumer. NATS servers before 2.10 do not store a consumer's
@@ -127,11 +128,11 @@ func (b *Broker) serves(ctx context.Context, js jetstream.JetStream, have jetstr
 		has = s.CachedInfo().Config.Subjects
 	}
 	return !slices.ContainsFunc(b.cfg.FilterSubjects, func(want string) bool {
-		there := slices.DeleteFunc(slices.Clone(has), func(s string) bool { return !streams.Covers(want, s) })
+		there := slices.DeleteFunc(slices.Clone(has), func(s string) bool { return !wildcard.Covers(want, s) })
 		if len(there) == 0 {
 			there = []string{want}
 		}
-		return streams.Gained(streams.Filters(have), there)
+		return wildcard.Gained(streams.Filters(have), there)
 	})
 }
 

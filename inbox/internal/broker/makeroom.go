@@ -8,7 +8,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // overlaps reports whether err means that another consumer of the work queue has some of the same subjects.
@@ -33,7 +34,7 @@ func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, p plan, r
 		if len(takes) == 0 {
 			takes = all
 		}
-		if other.Name == b.cfg.Consumer || !streams.Overlap(takes, p.Filters) {
+		if other.Name == b.cfg.Consumer || !wildcard.Overlap(takes, p.Filters) {
 			continue
 		}
 		if err := b.mayReplace(ctx, other, refusal); err != nil {

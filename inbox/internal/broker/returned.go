@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // returned remembers the messages that this worker has asked NATS to redeliver. When such a message is redelivered, its

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/jetboxhq/jetbox/internal/natsconn"
+	"github.com/jetboxhq/jetbox/internal/nats/natsconn"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 

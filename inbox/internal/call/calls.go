@@ -16,7 +16,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
 // Calls is the set of a worker's running handler calls. The zero value is an empty set.

@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
 const maxLog = delivery.MaxLog

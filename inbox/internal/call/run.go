@@ -12,8 +12,8 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
-	"github.com/jetboxhq/jetbox/internal/cause"
-	"github.com/jetboxhq/jetbox/internal/failure"
+	"github.com/jetboxhq/jetbox/internal/job/cause"
+	"github.com/jetboxhq/jetbox/internal/job/failure"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 

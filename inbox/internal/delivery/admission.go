@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/jetboxhq/jetbox/internal/deadletter"
-	"github.com/jetboxhq/jetbox/internal/streams"
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -22,7 +22,7 @@ type Admission struct {
 // come only from publishers other than jetbox.
 func (a *Admission) Admit(d *Delivery) {
 	for _, h := range a.Handlers {
-		if streams.Covers(h.Subject, d.Subject()) && streams.FiltersTake(a.Filters, d.Subject()) {
+		if wildcard.Covers(h.Subject, d.Subject()) && wildcard.FiltersTake(a.Filters, d.Subject()) {
 			d.Handler = h
 			break
 		}

@@ -5,7 +5,7 @@ import (
 	"unicode"
 	"unicode/utf16"
 
-	"github.com/jetboxhq/jetbox/internal/failure"
+	"github.com/jetboxhq/jetbox/internal/job/failure"
 )
 
 // EscapeText replaces the non-ASCII characters in r with JSON escapes, so that a database with any encoding can store it.

@@ -19,8 +19,8 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
-	"github.com/jetboxhq/jetbox/internal/failure"
+	"github.com/jetboxhq/jetbox/internal/job/failure"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 

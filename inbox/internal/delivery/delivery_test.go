@@ -3,7 +3,7 @@ package delivery
 import (
 	"testing"
 
-	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
 func TestDelivery_CountsACrashOnlyIfItWasAlreadyASuspect(t *testing.T) {

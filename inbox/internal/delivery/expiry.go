@@ -3,7 +3,7 @@ package delivery
 import (
 	"time"
 
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
 )
 
 // ExpiresAt returns the message's expiry time. It is zero if the message has none, or if another publisher has sent an invalid one.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
 // History is the state of a message as recorded in the inbox.

@@ -3,7 +3,7 @@ package delivery
 import (
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
 // Those returns the deliveries in ds that satisfy the predicate.

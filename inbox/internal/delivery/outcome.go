@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 

@@ -8,7 +8,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
-	"github.com/jetboxhq/jetbox/internal/tracing"
+	"github.com/jetboxhq/jetbox/internal/job/tracing"
 )
 
 // Traced returns the context for a call that handles ds. For a single-message handler, the context carries the

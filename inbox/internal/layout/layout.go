@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 )
 
 // Declaration describes one queue of one process.
@@ -65,7 +65,7 @@ func Derive(name string, declarations []Declaration, overdue []string, exclusive
 		}
 	}
 	for _, subject := range overdue {
-		if i := slices.IndexFunc(live, func(d Declaration) bool { return streams.AnyCovers(d.Scope, subject) }); i >= 0 {
+		if i := slices.IndexFunc(live, func(d Declaration) bool { return wildcard.AnyCovers(d.Scope, subject) }); i >= 0 {
 			assigned.add(live[i].Consumer, subject)
 		}
 	}
@@ -92,7 +92,7 @@ func byPrecedence(a, b Declaration) int {
 func yields(d Declaration, subject string, live []Declaration) bool {
 	return slices.ContainsFunc(live, func(other Declaration) bool {
 		return other.Program != d.Program && !other.Fallback && slices.ContainsFunc(other.Handled, func(pattern string) bool {
-			return streams.Covers(pattern, subject) && !streams.AnyCovers(d.Handled, pattern)
+			return wildcard.Covers(pattern, subject) && !wildcard.AnyCovers(d.Handled, pattern)
 		})
 	})
 }
@@ -103,7 +103,7 @@ type assignment map[string][]string
 // add gives subject to consumer, unless it overlaps with a subject of another consumer.
 func (a assignment) add(consumer, subject string) {
 	for other, subjects := range a {
-		if other != consumer && streams.Overlap(subjects, []string{subject}) {
+		if other != consumer && wildcard.Overlap(subjects, []string{subject}) {
 			return
 		}
 	}
@@ -116,7 +116,7 @@ func (a assignment) add(consumer, subject string) {
 func Widest(subjects []string) []string {
 	subjects = slices.Compact(slices.Sorted(slices.Values(subjects)))
 	return slices.DeleteFunc(slices.Clone(subjects), func(s string) bool {
-		return slices.ContainsFunc(subjects, func(other string) bool { return other != s && streams.Covers(other, s) })
+		return slices.ContainsFunc(subjects, func(other string) bool { return other != s && wildcard.Covers(other, s) })
 	})
 }
 
@@ -125,9 +125,9 @@ func Widest(subjects []string) []string {
 func Intersect(filters, subjects []string) (both []string) {
 	for _, filter := range filters {
 		for _, subject := range subjects {
-			if streams.Covers(subject, filter) {
+			if wildcard.Covers(subject, filter) {
 				both = append(both, filter)
-			} else if streams.Overlap([]string{subject}, []string{filter}) {
+			} else if wildcard.Overlap([]string{subject}, []string{filter}) {
 				both = append(both, subject)
 			}
 		}

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 )
 
 // running returns the declaration of a running worker whose configuration has the given version. A consumer such as w-bulk belongs to
@@ -104,7 +104,7 @@ func TestDerive_NeverOverlapsWhateverTheOrderOfTheDeclarations(t *testing.T) {
 		var taken []string
 		for _, name := range consumers {
 			c := Derive(name, ds, nil, true)
-			if !c.Equal(Derive(name, reversed, nil, true)) || len(c.Filters) > 0 && len(taken) > 0 && streams.Overlap(taken, c.Filters) {
+			if !c.Equal(Derive(name, reversed, nil, true)) || len(c.Filters) > 0 && len(taken) > 0 && wildcard.Overlap(taken, c.Filters) {
 				t.Fatalf("%s has %v beside %v, for %s", name, c.Filters, taken, fmt.Sprint(ds))
 			}
 			taken = append(taken, c.Filters...)

@@ -10,7 +10,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/history"
+	"github.com/jetboxhq/jetbox/internal/tables/history"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 

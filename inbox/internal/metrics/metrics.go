@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
-	"github.com/jetboxhq/jetbox/internal/uuidv7"
+	"github.com/jetboxhq/jetbox/internal/job/uuidv7"
 )
 
 // Metrics holds a worker's metrics. The consumer and the stream are constant labels. The subject label is the handler's

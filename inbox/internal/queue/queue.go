@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
-	"github.com/jetboxhq/jetbox/internal/capacity"
+	"github.com/jetboxhq/jetbox/internal/job/capacity"
 )
 
 // joinWait is how long a message waits for a running batch to finish before a second batch starts. A transaction costs

@@ -10,8 +10,8 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
-	"github.com/jetboxhq/jetbox/internal/failure"
+	"github.com/jetboxhq/jetbox/internal/job/failure"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
 // attemptsSQL records attempts. It preserves the time of a message's first deferral, because GiveUpAfter is counted from

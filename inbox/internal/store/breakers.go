@@ -11,8 +11,8 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
 const retryRequestsSQL = `SELECT id, age FROM jetbox.retry_requests($1, $2, $3)`
@@ -48,7 +48,7 @@ func (s Store) RestoreBreakers(ctx context.Context, db database.DB, handlers []*
 	return database.Transact(ctx, db, func(tx pgx.Tx) error {
 		found, err := database.Collect[deferrals](ctx, tx, "look up the deferred jobs", deferralsSQL, s.Consumer)
 		for _, f := range found {
-			if i := slices.IndexFunc(handlers, func(h *delivery.Handler) bool { return streams.Covers(h.Subject, f.Subject) }); i >= 0 {
+			if i := slices.IndexFunc(handlers, func(h *delivery.Handler) bool { return wildcard.Covers(h.Subject, f.Subject) }); i >= 0 {
 				handlers[i].Judge.Inherit(f.Error, f.Keys)
 			}
 		}

@@ -7,8 +7,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
-	"github.com/jetboxhq/jetbox/internal/streams"
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
 )
 
 // startCheck is a row of the view jetbox.start_check: a paused subject, or a rule. migrations/functions/subject_pauses.sql and
@@ -22,14 +22,14 @@ type startCheck struct {
 // isPaused reports whether a pause of the given kind applies to d.
 func isPaused(checks []startCheck, kind string, d *delivery.Delivery) bool {
 	return slices.ContainsFunc(checks, func(c startCheck) bool {
-		return c.Kind == kind && (c.Key == "" || c.Key == d.Env.Key) && streams.Covers(c.Pattern, d.Subject())
+		return c.Kind == kind && (c.Key == "" || c.Key == d.Env.Key) && wildcard.Covers(c.Pattern, d.Subject())
 	})
 }
 
 // needsTurn reports whether d must wait for a turn, because the rule of its subject is not the one under which it was published.
 func (s Store) needsTurn(checks []startCheck, d *delivery.Delivery) bool {
 	var rule startCheck
-	if i := slices.IndexFunc(checks, func(c startCheck) bool { return c.Kind == "rule" && streams.Covers(c.Pattern, d.Subject()) }); i >= 0 {
+	if i := slices.IndexFunc(checks, func(c startCheck) bool { return c.Kind == "rule" && wildcard.Covers(c.Pattern, d.Subject()) }); i >= 0 {
 		rule = checks[i]
 	}
 	switch {

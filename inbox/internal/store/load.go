@@ -9,7 +9,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
 )
 
 // Load queues the queries for the History of each delivery: its inbox state, whether it has to wait, whether it still has its turn,

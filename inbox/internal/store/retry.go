@@ -10,7 +10,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 )
 
 // A failed message waits for its next attempt in the first of these places that applies:
@@ -98,7 +98,7 @@ func (s Store) TakePostponed(ctx context.Context, db database.DB, handled []stri
 	}
 	var found []postponed
 	err = database.Transact(ctx, db, func(tx pgx.Tx) (err error) {
-		found, err = database.Collect[postponed](ctx, tx, "fetch postponed jobs", takePostponedSQL, s.Consumer, most, streams.Pattern(handled))
+		found, err = database.Collect[postponed](ctx, tx, "fetch postponed jobs", takePostponedSQL, s.Consumer, most, wildcard.Pattern(handled))
 		return err
 	})
 	for i := range found {
@@ -130,7 +130,7 @@ const wakeSQL = `SELECT jetbox.wake($1, $2, $3, $4)`
 // found. verdict.Waker explains the argument keys.
 func (s Store) Wake(ctx context.Context, db database.DB, subject string, most int, keys []string) (found int, err error) {
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
-		return tx.QueryRow(ctx, wakeSQL, s.Consumer, streams.Pattern([]string{subject}), most, keys).Scan(&found)
+		return tx.QueryRow(ctx, wakeSQL, s.Consumer, wildcard.Pattern([]string{subject}), most, keys).Scan(&found)
 	})
 	if err != nil {
 		return 0, fmt.Errorf("resume the deferred jobs of %s: %w", subject, err)
@@ -140,5 +140,5 @@ func (s Store) Wake(ctx context.Context, db database.DB, subject string, most in
 
 // Probe makes a random sample of a subject's deferred messages due. Judge.Probes explains the last two arguments.
 func (s Store) Probe(ctx context.Context, db database.DB, subject string, n int, requested bool) error {
-	return database.ExecTx(ctx, db, "retry deferred jobs of "+subject, `SELECT jetbox.probe($1, $2, $3, $4)`, s.Consumer, streams.Pattern([]string{subject}), n, requested)
+	return database.ExecTx(ctx, db, "retry deferred jobs of "+subject, `SELECT jetbox.probe($1, $2, $3, $4)`, s.Consumer, wildcard.Pattern([]string{subject}), n, requested)
 }

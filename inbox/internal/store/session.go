@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 )
 
 // Session records that a worker is receiving messages from one consumer on one NATS server.
@@ -62,7 +62,7 @@ func (s *Session) Others(ctx context.Context, waited, timeout time.Duration) (o 
 		rivals, err := database.Collect[rival](ctx, tx, "read the sessions of other consumers", rivalSessionsSQL, s.Worker.String())
 		for _, r := range rivals {
 			switch {
-			case err != nil, !streams.Overlap(r.Filters, s.Filters):
+			case err != nil, !wildcard.Overlap(r.Filters, s.Filters):
 			case waited < timeout:
 				o.Open = true
 			default:

@@ -10,8 +10,8 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
 const stepsSQL = `SELECT jetbox.take_steps($1, $2, $3, $4, $5, $6, $7)`

@@ -19,7 +19,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/uuidv7"
+	"github.com/jetboxhq/jetbox/internal/job/uuidv7"
 )
 
 // Store is the inbox of one consumer. Methods that take a pgx.Batch only queue their statements in it.

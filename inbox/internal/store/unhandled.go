@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // migrations/functions/unhandled.sql explains what happens to a message without a handler.

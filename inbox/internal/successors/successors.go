@@ -22,7 +22,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 )
 
 // Successors finds the waiting messages that may run directly after a message that has its turn.
@@ -76,7 +76,7 @@ func (s *Successors) TakeAlong(ctx context.Context, tx pgx.Tx, ds []*delivery.De
 	if len(asked) == 0 || most <= 0 {
 		return nil, nil, nil
 	}
-	found, err := database.Collect[successor](ctx, tx, "prefetch successors", takeAlongSQL, delivery.IDs(asked), singly, s.Stream, streams.Pattern(s.FilterSubjects), most, quick, s.Inbox.Consumer)
+	found, err := database.Collect[successor](ctx, tx, "prefetch successors", takeAlongSQL, delivery.IDs(asked), singly, s.Stream, wildcard.Pattern(s.FilterSubjects), most, quick, s.Inbox.Consumer)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -162,7 +162,7 @@ func (s *Successors) PassTurn(b *pgx.Batch, d *delivery.Delivery) bool {
 		return false
 	}
 	lasts := d.Handler.Limits.Timeout + s.AckWait
-	b.Queue(passTurnSQL, d.ID(), head.ID(), s.Stream, streams.Pattern(subjects), lasts, age < fairTime, s.Inbox.Consumer).Query(func(rows pgx.Rows) error {
+	b.Queue(passTurnSQL, d.ID(), head.ID(), s.Stream, wildcard.Pattern(subjects), lasts, age < fairTime, s.Inbox.Consumer).Query(func(rows pgx.Rows) error {
 		found, err := pgx.CollectRows(rows, pgx.RowToStructByName[successor])
 		if err == nil && len(found) > 0 {
 			d.Next, err = s.follow(head, &found[0])

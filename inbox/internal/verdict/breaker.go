@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/jetboxhq/jetbox/internal/failure"
+	"github.com/jetboxhq/jetbox/internal/job/failure"
 )
 
 // breaker is a circuit breaker that blocks the calls of a handler while the service that the handler calls is busy. It

@@ -8,7 +8,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/jetboxhq/jetbox/internal/progress"
+	"github.com/jetboxhq/jetbox/internal/job/progress"
 )
 
 // This file implements the API operations that an HTTP handler's endpoint calls to report on the job that it is processing.

@@ -9,7 +9,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
+	"github.com/jetboxhq/jetbox/internal/tables/jobfilter"
 )
 
 // This file implements the endpoints that list, cancel and retry jobs by filter.

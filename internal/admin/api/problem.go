@@ -14,7 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/jetboxhq/jetbox/internal/admin/message"
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
+	"github.com/jetboxhq/jetbox/internal/tables/jobfilter"
 )
 
 const problemType = "application/problem+json"

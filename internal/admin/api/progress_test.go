@@ -7,7 +7,7 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/jetboxhq/jetbox/internal/progress"
+	"github.com/jetboxhq/jetbox/internal/job/progress"
 )
 
 // An endpoint's token allows it to report progress only for its own message. A GET request for the job then shows that

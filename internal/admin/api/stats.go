@@ -6,8 +6,8 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/admin/typed"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/history"
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
+	"github.com/jetboxhq/jetbox/internal/tables/history"
+	"github.com/jetboxhq/jetbox/internal/tables/jobfilter"
 )
 
 type statsInput struct {

@@ -10,7 +10,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -138,7 +139,7 @@ func (u *UntilEmpty) look(ctx context.Context) (l rest, err error) {
 		subjects = append(subjects, streams.Filters(info.Config)...)
 	}
 	if len(subjects) > 0 {
-		u.takes = streams.Pattern(subjects)
+		u.takes = wildcard.Pattern(subjects)
 	}
 	return l, nil
 }

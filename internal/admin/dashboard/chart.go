@@ -5,7 +5,7 @@ import (
 	"math"
 	"strings"
 
-	"github.com/jetboxhq/jetbox/internal/history"
+	"github.com/jetboxhq/jetbox/internal/tables/history"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 

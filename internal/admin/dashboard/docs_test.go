@@ -11,8 +11,8 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/jetboxhq/jetbox/internal/job/progress"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/progress"
 )
 
 var tries = regexp.MustCompile(`(?s)class="try">(.*?)</pre>\s*<pre [^>]*><span>(\d+)</span>`)

@@ -13,7 +13,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/admin/api"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
+	"github.com/jetboxhq/jetbox/internal/tables/jobfilter"
 )
 
 // filterForm holds the filter for a list of messages, as the user entered it.

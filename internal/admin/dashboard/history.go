@@ -12,9 +12,9 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
-	"github.com/jetboxhq/jetbox/internal/history"
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
+	"github.com/jetboxhq/jetbox/internal/tables/history"
+	"github.com/jetboxhq/jetbox/internal/tables/jobfilter"
 )
 
 // period is one of the ranges that the History page offers.

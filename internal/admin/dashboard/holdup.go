@@ -11,7 +11,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
+	"github.com/jetboxhq/jetbox/internal/tables/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 

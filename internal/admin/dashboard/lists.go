@@ -14,9 +14,9 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
-	"github.com/jetboxhq/jetbox/internal/history"
-	"github.com/jetboxhq/jetbox/internal/inspect"
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
+	"github.com/jetboxhq/jetbox/internal/tables/history"
+	"github.com/jetboxhq/jetbox/internal/tables/inspect"
+	"github.com/jetboxhq/jetbox/internal/tables/jobfilter"
 )
 
 // flowPage is the data for the home page.

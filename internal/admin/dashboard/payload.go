@@ -19,8 +19,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/api"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
 // carries holds the parts of a message's content that the visitor is allowed to see.

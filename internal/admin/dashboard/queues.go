@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 )
 
 // maxSubjectRows is how many subjects the table shows for one queue. The busiest ones are shown.
@@ -63,7 +63,7 @@ func queueID(c holdups.Consumer) string { return c.Stream + "/" + c.Name }
 
 func takenBy(f holdups.Facts, c holdups.Consumer) func(subject string) bool {
 	filters := f.SubjectsOf(c)
-	return func(subject string) bool { return streams.AnyCovers(filters, subject) }
+	return func(subject string) bool { return wildcard.AnyCovers(filters, subject) }
 }
 
 // newQueue returns a queue with total as its summary row. It includes each subject for which has(subject) is true.

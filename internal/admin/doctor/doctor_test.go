@@ -16,7 +16,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/admin/doctor"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 func TestMain(m *testing.M) { testenv.Main(m) }

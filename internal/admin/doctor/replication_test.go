@@ -13,8 +13,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/internal/admin/doctor"
+	"github.com/jetboxhq/jetbox/internal/host/localenv"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/localenv"
 	"github.com/jetboxhq/jetbox/migrations"
 	"github.com/jetboxhq/jetbox/outbox"
 )

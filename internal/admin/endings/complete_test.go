@@ -24,19 +24,19 @@ var touches = regexp.MustCompile(`jetbox\.(ends|ended|ended_for_all|how_ended|in
 // tests it.
 var places = map[string]string{
 	// The following entries finish messages.
-	"bury":                              "failed",
-	"cancel_many":                       "cancelled in bulk",
-	"cancel_unscheduled":                "cancelled",
-	"claim":                             "claimed",
-	"end_wait":                          "answered",
-	"expire":                            "expired",
-	"expire_waiting":                    "too late for its retry",
-	"fail":                              "failed",
-	"mark_cancelled":                    "withdrawn",
-	"merge_waiting":                     "merged",
-	"inbox/claim.go":                    "cancelled",
-	"inbox/internal/store/store.go":     "done",
-	"internal/deadletter/deadletter.go": "dead",
+	"bury":                          "failed",
+	"cancel_many":                   "cancelled in bulk",
+	"cancel_unscheduled":            "cancelled",
+	"claim":                         "claimed",
+	"end_wait":                      "answered",
+	"expire":                        "expired",
+	"expire_waiting":                "too late for its retry",
+	"fail":                          "failed",
+	"mark_cancelled":                "withdrawn",
+	"merge_waiting":                 "merged",
+	"inbox/claim.go":                "cancelled",
+	"inbox/internal/store/store.go": "done",
+	"internal/tables/deadletter/deadletter.go": "dead",
 
 	// The following entries wait for messages to finish.
 	"store_first_answer":                   "answer",
@@ -71,53 +71,53 @@ var places = map[string]string{
 	"outbox/internal/turns/hold.go":        "unique key",
 
 	// The following entries only display messages, are helpers of the entries above, or have their own tests.
-	"at_work":                                "",
-	"count_merged":                           "",
-	"ended":                                  "",
-	"ended_for_all":                          "",
-	"ends":                                   "",
-	"enqueued_jobs":                          "",
-	"how_ended":                              "",
-	"inbox_facts":                            "",
-	"inbox_state":                            "",
-	"kin":                                    "",
-	"last_success":                           "",
-	"discard_all":                            "",
-	"discard_deleted":                        "", // tested in package migrations
-	"delete_expired":                         "",
-	"end_attempts":                           "", // tested in package migrations
-	"drop_week":                              "",
-	"unpin_ids":                              "",
-	"job_status":                             "",
-	"outbox_has_finished":                    "",
-	"outbox/internal/repair/settled.go":      "", // tested in package outbox
-	"held_job":                               "",
-	"states":                                 "",
-	"outbox_status":                          "",
-	"record_for_others":                      "",
-	"set_result":                             "",
-	"send_again":                             "",
-	"internal/admin/holdups/cancelled.go":    "",
-	"internal/admin/holdups/data.go":         "",
-	"internal/admin/holdups/attempts.go":     "",
-	"internal/admin/holdups/letters.go":      "",
-	"internal/admin/holdups/activity.go":     "",
-	"internal/admin/message/filter.go":       "",
-	"internal/admin/message/kin.go":          "", // tested in package outbox
-	"internal/admin/message/status.go":       "",
-	"internal/admin/operator/retry.go":       "",
-	"cmd/jetbox/nextsteps.go":                "",
-	"internal/inspect/inbox.go":              "",
-	"internal/deadletter/filter.go":          "",
-	"internal/deadletter/groups.go":          "",
-	"internal/admin/dashboard/history.go":    "",
-	"internal/deadletter/unreported.go":      "",
-	"outbox/internal/subscription/events.go": "", // only an optimization: the worker would skip these duplicates
-	"internal/inspect/history.go":            "",
-	"internal/inspect/sent.go":               "",
-	"enqueue_or_bury":                        "", // the outbox rejects a follow-up message
-	"move_due":                               "", // the outbox rejects a scheduled message
-	"remove_letters":                         "",
+	"at_work":                                  "",
+	"count_merged":                             "",
+	"ended":                                    "",
+	"ended_for_all":                            "",
+	"ends":                                     "",
+	"enqueued_jobs":                            "",
+	"how_ended":                                "",
+	"inbox_facts":                              "",
+	"inbox_state":                              "",
+	"kin":                                      "",
+	"last_success":                             "",
+	"discard_all":                              "",
+	"discard_deleted":                          "", // tested in package migrations
+	"delete_expired":                           "",
+	"end_attempts":                             "", // tested in package migrations
+	"drop_week":                                "",
+	"unpin_ids":                                "",
+	"job_status":                               "",
+	"outbox_has_finished":                      "",
+	"outbox/internal/repair/settled.go":        "", // tested in package outbox
+	"held_job":                                 "",
+	"states":                                   "",
+	"outbox_status":                            "",
+	"record_for_others":                        "",
+	"set_result":                               "",
+	"send_again":                               "",
+	"internal/admin/holdups/cancelled.go":      "",
+	"internal/admin/holdups/data.go":           "",
+	"internal/admin/holdups/attempts.go":       "",
+	"internal/admin/holdups/letters.go":        "",
+	"internal/admin/holdups/activity.go":       "",
+	"internal/admin/message/filter.go":         "",
+	"internal/admin/message/kin.go":            "", // tested in package outbox
+	"internal/admin/message/status.go":         "",
+	"internal/admin/operator/retry.go":         "",
+	"cmd/jetbox/nextsteps.go":                  "",
+	"internal/tables/inspect/inbox.go":         "",
+	"internal/tables/deadletter/filter.go":     "",
+	"internal/tables/deadletter/groups.go":     "",
+	"internal/admin/dashboard/history.go":      "",
+	"internal/tables/deadletter/unreported.go": "",
+	"outbox/internal/subscription/events.go":   "", // only an optimization: the worker would skip these duplicates
+	"internal/tables/inspect/history.go":       "",
+	"internal/tables/inspect/sent.go":          "",
+	"enqueue_or_bury":                          "", // the outbox rejects a follow-up message
+	"move_due":                                 "", // the outbox rejects a scheduled message
+	"remove_letters":                           "",
 }
 
 // New code that matches the pattern touches must be added to the map places. This makes its author decide whether the test

@@ -3,7 +3,7 @@ package holdups
 import (
 	"time"
 
-	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
 // Failing summarizes the jobs of a subject whose last call has failed, and which will be retried.

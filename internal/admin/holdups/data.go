@@ -11,7 +11,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/inspect"
+	"github.com/jetboxhq/jetbox/internal/tables/inspect"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 

@@ -3,7 +3,7 @@ package holdups
 import (
 	"strings"
 
-	"github.com/jetboxhq/jetbox/internal/fleet"
+	"github.com/jetboxhq/jetbox/internal/nats/fleet"
 )
 
 // EmbeddedNATS is the check for a problem that a process has with its own embedded NATS server or with the leader's.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
-	"github.com/jetboxhq/jetbox/internal/fleet"
+	"github.com/jetboxhq/jetbox/internal/nats/fleet"
 )
 
 func TestEmbeddedServers_ShowsWhatLiveProcessesReport(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 func TestFind_NamesTheStoppedConsumerOfEventsThatAnotherOneHasProcessed(t *testing.T) {

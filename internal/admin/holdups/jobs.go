@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -51,7 +51,7 @@ func (f Facts) jobs() (list []Holdup) {
 func (f Facts) locate(a Activity) subject {
 	s := subject{Activity: a}
 	for i, stream := range f.Streams {
-		if stream.BySubject[a.Subject] > 0 || s.stream == nil && !stream.Gone && streams.AnyCovers(stream.carried(), a.Subject) {
+		if stream.BySubject[a.Subject] > 0 || s.stream == nil && !stream.Gone && wildcard.AnyCovers(stream.carried(), a.Subject) {
 			s.stream = &f.Streams[i]
 		}
 	}
@@ -117,7 +117,7 @@ func timeoutAdvice(err string) string {
 }
 
 func (f Facts) noStream(s subject) Holdup {
-	leftBehind := s.stream != nil && (s.stream.Past || !streams.AnyCovers(s.stream.carried(), s.Subject)) && (s.consumer == nil || !f.Works(*s.consumer))
+	leftBehind := s.stream != nil && (s.stream.Past || !wildcard.AnyCovers(s.stream.carried(), s.Subject)) && (s.consumer == nil || !f.Works(*s.consumer))
 	if s.Due == 0 || !s.Streamless && !leftBehind {
 		return Holdup{}
 	}
@@ -147,7 +147,7 @@ func (f Facts) noWorker(s subject) Holdup {
 // lacksHandler reports whether no program, running or stopped, has a handler for s. A consumer that is not a worker's may receive the
 // subject without any declaration.
 func (f Facts) lacksHandler(s subject) bool {
-	return !streams.AnyCovers(f.Handlers, s.Subject) && (s.Unhandled || s.stream != nil && s.consumer == nil && len(f.Handlers) > 0)
+	return !wildcard.AnyCovers(f.Handlers, s.Subject) && (s.Unhandled || s.stream != nil && s.consumer == nil && len(f.Handlers) > 0)
 }
 
 // isIdle reports whether c has unacknowledged messages, but has neither run nor finished any for several seconds.
@@ -172,7 +172,7 @@ func (f Facts) withWorkerReports(h Holdup, s subject) Holdup {
 			h.Next = "The running workers have no handler for it. Check that they read your jetbox.yaml, or start its worker with"
 		}
 		for pattern, queue := range w.Unselected {
-			if !d.Dead() && streams.Covers(pattern, s.Subject) {
+			if !d.Dead() && wildcard.Covers(pattern, s.Subject) {
 				h.Next, h.Command = "Its handler is in queue "+queue+". Start a process with --queues "+queue, ""
 			}
 		}

@@ -15,7 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/natsserver"
+	"github.com/jetboxhq/jetbox/internal/nats/natsserver"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
 func TestFind_SeparatesTheDeadLettersThatBlockKeysFromOthers(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 func TestWatcher_ExportsFailingJobsAndTheLastSuccessOfASchedule(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -62,7 +62,7 @@ func ReadSubjectPauses(ctx context.Context, db database.Querier) ([]SubjectPause
 // PauseOf returns the pause that applies to all messages of subject with the given key, or nil if there is none.
 func (f Facts) PauseOf(subject, key string) *SubjectPause {
 	for _, p := range f.SubjectPauses {
-		if streams.AnyCovers(p.Subjects, subject) && (p.Key == "" || p.Key == key) {
+		if wildcard.AnyCovers(p.Subjects, subject) && (p.Key == "" || p.Key == key) {
 			return &p
 		}
 	}
@@ -113,7 +113,7 @@ func (f Facts) pauses() (list []Holdup) {
 func (f Facts) dueOn(patterns []string) (n int64, text string) {
 	var subjects []string
 	for _, a := range f.Activity {
-		if a.Due > 0 && streams.AnyCovers(patterns, a.Subject) {
+		if a.Due > 0 && wildcard.AnyCovers(patterns, a.Subject) {
 			n, subjects = n+a.Due, append(subjects, a.Subject)
 		}
 	}

@@ -3,7 +3,7 @@ package holdups
 import (
 	"strings"
 
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 func (f Facts) subscriptions() (list []Holdup) {

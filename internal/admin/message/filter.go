@@ -14,9 +14,9 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
+	"github.com/jetboxhq/jetbox/internal/tables/jobfilter"
 )
 
 // ErrPayloadsForbidden reports a payload filter that the database role is not allowed to apply.
@@ -120,7 +120,7 @@ func (q query) currentPayloadSQL() string {
 
 // args returns the arguments of the query's conditions, merged with the additional arguments in more.
 func (q query) args(more pgx.NamedArgs) pgx.NamedArgs {
-	args := pgx.NamedArgs{"text": q.text, "text_pattern": prefixPattern(q.text), "subjects": streams.Pattern(q.subjects), "status": q.Status, "consumer": q.Consumer}
+	args := pgx.NamedArgs{"text": q.text, "text_pattern": prefixPattern(q.text), "subjects": wildcard.Pattern(q.subjects), "status": q.Status, "consumer": q.Consumer}
 	maps.Copy(args, q.Args())
 	maps.Copy(args, deadletter.ReasonArgs(q.Error))
 	maps.Copy(args, more)

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
+	"github.com/jetboxhq/jetbox/internal/tables/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -82,7 +82,7 @@ func (s Status) publishing(f holdups.Facts) Next {
 	}
 	for _, stream := range f.Streams {
 		switch {
-		case !streams.AnyCovers(stream.Subjects, value(s.Subject)):
+		case !wildcard.AnyCovers(stream.Subjects, value(s.Subject)):
 		case stream.Gone:
 			return Next{For: "stream " + stream.Name + ", which does not exist"}
 		case stream.Full:
@@ -187,7 +187,7 @@ func (s Status) attempt(f holdups.Facts) Next {
 // returns the first consumer that matches the subject.
 func (s Status) consumer(f holdups.Facts) *holdups.Consumer {
 	all := f.Consumers()
-	takes := func(c holdups.Consumer) bool { return streams.FiltersTake(f.SubjectsOf(c), value(s.Subject)) }
+	takes := func(c holdups.Consumer) bool { return wildcard.FiltersTake(f.SubjectsOf(c), value(s.Subject)) }
 	i := slices.IndexFunc(all, func(c holdups.Consumer) bool { return c.Name == value(s.Consumer) })
 	if first := slices.IndexFunc(all, takes); first >= 0 && (i < 0 || !takes(all[i])) {
 		i = first

@@ -13,8 +13,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
-	"github.com/jetboxhq/jetbox/internal/uuidv7"
+	"github.com/jetboxhq/jetbox/internal/job/uuidv7"
+	"github.com/jetboxhq/jetbox/internal/tables/jobfilter"
 )
 
 // Search requests one page of a list of messages.

@@ -24,9 +24,9 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
-	"github.com/jetboxhq/jetbox/internal/inspect"
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
+	"github.com/jetboxhq/jetbox/internal/tables/inspect"
+	"github.com/jetboxhq/jetbox/internal/tables/jobfilter"
 )
 
 // The values of Status.Status. Package jobfilter has the values of Status.State.

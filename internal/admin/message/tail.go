@@ -11,9 +11,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
-	"github.com/jetboxhq/jetbox/internal/inspect"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
+	"github.com/jetboxhq/jetbox/internal/tables/inspect"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -80,7 +80,7 @@ func (t *Tail) Next(ctx context.Context) ([]Passing, error) {
 		return nil, err
 	}
 	list = slices.DeleteFunc(append(list, ended...), func(p Passing) bool {
-		return p.What != Skipped && t.subject != "" && !streams.Covers(t.subject, p.Subject)
+		return p.What != Skipped && t.subject != "" && !wildcard.Covers(t.subject, p.Subject)
 	})
 	slices.SortStableFunc(list, func(a, b Passing) int { return a.At.Compare(b.At) })
 	return list, nil

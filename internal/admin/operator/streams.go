@@ -11,7 +11,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 const forgetServerSQL = `UPDATE jetbox.relay_lease SET nats_server = ''`

@@ -14,8 +14,8 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/jobfilter"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/tables/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
@@ -78,7 +78,7 @@ const setSubjectPauseSQL = `SELECT jetbox.set_subject_pause($1, $2, $3, $4, $5, 
 // set starts the pause for the duration d, or ends it if d is zero. It reports whether the pause existed.
 func (p subjectPause) set(ctx context.Context, db database.DB, d time.Duration) (existed bool, err error) {
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
-		return tx.QueryRow(ctx, setSubjectPauseSQL, p.pattern, p.key, p.holder, streams.Pattern([]string{p.pattern}), d, p.actor).Scan(&existed)
+		return tx.QueryRow(ctx, setSubjectPauseSQL, p.pattern, p.key, p.holder, wildcard.Pattern([]string{p.pattern}), d, p.actor).Scan(&existed)
 	})
 	if err != nil {
 		return false, fmt.Errorf("%s subject %s: %w", pauseAction(d), p.pattern, err)

@@ -17,8 +17,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/jetboxhq/jetbox/internal/host/localenv"
 	"github.com/jetboxhq/jetbox/internal/lab/proxy"
-	"github.com/jetboxhq/jetbox/internal/localenv"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/localenv"
+	"github.com/jetboxhq/jetbox/internal/host/localenv"
 	"github.com/jetboxhq/jetbox/migrations"
 )
 

@@ -17,8 +17,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/internal/natsserver"
-	"github.com/jetboxhq/jetbox/internal/process"
+	"github.com/jetboxhq/jetbox/internal/host/process"
+	"github.com/jetboxhq/jetbox/internal/nats/natsserver"
 )
 
 // NATS returns a connection to the shared server, closed when the test ends.

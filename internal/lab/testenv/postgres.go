@@ -15,8 +15,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/jetboxhq/jetbox/internal/host/localenv"
 	"github.com/jetboxhq/jetbox/internal/lab/failover"
-	"github.com/jetboxhq/jetbox/internal/localenv"
 	"github.com/jetboxhq/jetbox/migrations"
 )
 

@@ -12,7 +12,7 @@ import (
 	"github.com/gofrs/flock"
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/internal/localenv"
+	"github.com/jetboxhq/jetbox/internal/host/localenv"
 )
 
 // seededTemplate is the name of the template database in the data that TEST_POSTGRES_SEED holds.

@@ -12,7 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/internal/localenv"
+	"github.com/jetboxhq/jetbox/internal/host/localenv"
 )
 
 func TestMain(m *testing.M) { Main(m) }

@@ -11,7 +11,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
@@ -56,7 +57,7 @@ func New(configs []jetstream.StreamConfig) []*Stream {
 	list := make([]*Stream, len(configs))
 	var others []string
 	for i, cfg := range configs {
-		list[i] = &Stream{Config: cfg, Takes: streams.Pattern(streams.Carried(cfg)), Turned: make(chan []records.Row, 1)}
+		list[i] = &Stream{Config: cfg, Takes: wildcard.Pattern(streams.Carried(cfg)), Turned: make(chan []records.Row, 1)}
 		list[i].Generation.Store(-1)
 		list[i].Progress.Until.Store(NothingYet) // the leader may give turns before the pipeline has started
 		if i > 0 {
@@ -65,7 +66,7 @@ func New(configs []jetstream.StreamConfig) []*Stream {
 	}
 	list[0].Takes = "" // an empty pattern matches all subjects
 	if len(others) > 0 {
-		list[0].Takes = "^(?!" + strings.TrimPrefix(streams.Pattern(others), "^") + ")"
+		list[0].Takes = "^(?!" + strings.TrimPrefix(wildcard.Pattern(others), "^") + ")"
 	}
 	return list
 }

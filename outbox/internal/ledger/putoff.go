@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/enqueue"
+	"github.com/jetboxhq/jetbox/internal/job/enqueue"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 

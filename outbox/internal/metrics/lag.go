@@ -6,7 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/internal/inspect"
+	"github.com/jetboxhq/jetbox/internal/tables/inspect"
 )
 
 // MeasureLag updates the gauges for pending messages. It queries the database only if pending is true, and keeps the

@@ -9,9 +9,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
+	"github.com/jetboxhq/jetbox/internal/tables/control"
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
 	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
 )

@@ -11,7 +11,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
 	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
@@ -102,7 +103,7 @@ func allHaveCome(ctx context.Context, from, to jetstream.Stream, subject string)
 	list := from.ListConsumers(ctx)
 	var missing error
 	for c := range list.Info() {
-		if missing != nil || c.NumPending == 0 && c.NumAckPending == 0 || !streams.Overlap(streams.Filters(c.Config), []string{subject}) {
+		if missing != nil || c.NumPending == 0 && c.NumAckPending == 0 || !wildcard.Overlap(streams.Filters(c.Config), []string{subject}) {
 			continue
 		}
 		if _, err := to.Consumer(ctx, c.Name); err != nil {

@@ -11,7 +11,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
@@ -47,7 +48,7 @@ func (o *Owner) recall(ctx context.Context, db database.DB, want []jetstream.Str
 			return fmt.Errorf("read the previous subjects of stream %s: %w", s.Name, err)
 		}
 		before = append(before, streams.Nowhere(s.Name)) // the placeholder subject of an undeclared stream
-		if err == nil && !(streams.GivenByRelay(info.Config) && streams.Gained(before, info.Config.Subjects)) {
+		if err == nil && !(streams.GivenByRelay(info.Config) && wildcard.Gained(before, info.Config.Subjects)) {
 			continue
 		}
 		o.Log.LogAttrs(ctx, slog.LevelError, "Postgres was restored to a time before this stream had its subjects, so unfinished "+

@@ -15,8 +15,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 	"github.com/jetboxhq/jetbox/outbox/internal/route"
 )
 
@@ -100,7 +101,7 @@ func (m *move) read(ctx context.Context, next uint64) (list []*jetstream.RawStre
 			return nil, err
 		}
 		next = one.Sequence + 1
-		if !slices.ContainsFunc(m.kept, func(k kept) bool { return one.Sequence <= k.Seq && streams.Covers(k.Subject, one.Subject) }) {
+		if !slices.ContainsFunc(m.kept, func(k kept) bool { return one.Sequence <= k.Seq && wildcard.Covers(k.Subject, one.Subject) }) {
 			list = append(list, one)
 		}
 	}

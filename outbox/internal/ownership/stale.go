@@ -8,8 +8,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streamplan"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/streamplan"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // staleSQL returns the stream that a relay has seen most recently, and its incarnation. It also returns the work queues that were

@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streamplan"
+	"github.com/jetboxhq/jetbox/internal/nats/streamplan"
 )
 
 // Keeper truncates the partitions whose messages are published and older than the retention, and prunes the ledger.

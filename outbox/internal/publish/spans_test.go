@@ -6,7 +6,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"go.opentelemetry.io/otel/trace/noop"
 
-	"github.com/jetboxhq/jetbox/internal/enqueue"
+	"github.com/jetboxhq/jetbox/internal/job/enqueue"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 

@@ -10,12 +10,12 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 // CheckCopy returns an error if this database is a copy and would take over a stream of its original. As long as the original's
-// relay is running, CheckCopy waits instead, and calls the callback "waiting". internal/streams/copies.go explains how a copy is
+// relay is running, CheckCopy waits instead, and calls the callback "waiting". internal/nats/streams/copies.go explains how a copy is
 // recognized.
 func CheckCopy(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, declared []jetstream.StreamConfig, log *slog.Logger, waiting func()) error {
 	here := streams.OwnerOf(declared[0])

@@ -10,7 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 )
 
 // A batch of a work queue may be settled before it has been compared with the inboxes. If a deployment then deletes a consumer or
@@ -19,7 +19,7 @@ import (
 // hasLostSubjects reports whether a consumer of an external work queue has been deleted, or has lost subjects since the last comparison.
 // s and err are the results of Comparison.settled.
 func (c *Comparison) hasLostSubjects(of confirmed, s settled, err error) bool {
-	lost := errors.Is(err, jetstream.ErrConsumerNotFound) || err == nil && streams.Gained(s.filters, of.Filters)
+	lost := errors.Is(err, jetstream.ErrConsumerNotFound) || err == nil && wildcard.Gained(s.filters, of.Filters)
 	return lost && !c.OwnBroker && of.Took == nil && of.UpTo != nil && s.stream.Config.Retention == jetstream.WorkQueuePolicy
 }
 

@@ -12,7 +12,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // ofDroppedSQL finds the outbox rows that are before the comparison's checkpoint, and whose messages no worker has attempted.
@@ -33,13 +34,13 @@ func (c *Comparison) resendDropped(ctx context.Context, of confirmed, s settled)
 	if err := database.Exec(ctx, c.Conn, "republish overdue retries", `SELECT jetbox.resend_retries($1, $2, $3)`, of.Name, of.Filters, s.filters); err != nil {
 		return err
 	}
-	takes := "^(?!" + streams.Pattern(append(taken, of.Filters...)) + ")"
+	takes := "^(?!" + wildcard.Pattern(append(taken, of.Filters...)) + ")"
 	if len(s.filters) > 0 {
-		takes += streams.Pattern(s.filters)
+		takes += wildcard.Pattern(s.filters)
 	}
 	tag, err := c.Conn.Exec(ctx, fmt.Sprintf(resendSQL, ofDroppedSQL), pgx.StrictNamedArgs{
 		"stream": of.Stream, "seq": of.UpTo, "before": nil, "first": 1, "last": int64(math.MaxInt64), "consumer": of.Name,
-		"moved_later": "", "any": true, "has": streams.Pattern(streams.Carried(s.stream.Config)), "takes": takes,
+		"moved_later": "", "any": true, "has": wildcard.Pattern(streams.Carried(s.stream.Config)), "takes": takes,
 	})
 	if err != nil {
 		return fmt.Errorf("republish the messages that had no consumer: %w", err)

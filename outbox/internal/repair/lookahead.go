@@ -10,7 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 )
 
 // mostSubjects limits the size of the regular expression that lookAhead builds.
@@ -43,9 +43,9 @@ func (c *Comparison) lookAhead(ctx context.Context, of confirmed, s settled) err
 		if len(info.State.Subjects) == 0 {
 			return nil // the next comparison will cover everything
 		}
-		s.partial, s.takes = true, "^(?!"+streams.Pattern(slices.Collect(maps.Keys(info.State.Subjects)))+")"
+		s.partial, s.takes = true, "^(?!"+wildcard.Pattern(slices.Collect(maps.Keys(info.State.Subjects)))+")"
 		if len(s.filters) > 0 {
-			s.takes += streams.Pattern(s.filters)
+			s.takes += wildcard.Pattern(s.filters)
 		}
 		if err := c.compare(ctx, of, entries, s); err != nil {
 			return err

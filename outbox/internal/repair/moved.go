@@ -5,8 +5,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/tables/control"
 )
 
 // In resendMovedSQL, the CTE "change" has a row only if the relay has not seen the lost stream since the configuration

@@ -10,7 +10,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // resendSQL enqueues the current rows of a batch again if the consumer has not finished their messages. On a work queue, any consumer
@@ -98,13 +99,13 @@ func resend(ctx context.Context, tx pgx.Tx, of confirmed, e entry, s settled) (n
 	if len(takes) == 0 {
 		takes = []string{">"}
 	}
-	has := streams.Pattern(streams.Carried(s.stream.Config))
+	has := wildcard.Pattern(streams.Carried(s.stream.Config))
 	if s.had != nil {
 		has = *s.had
 	}
 	tag, err := tx.Exec(ctx, fmt.Sprintf(resendSQL, rows), pgx.StrictNamedArgs{
 		"stream": of.Stream, "seq": e.Seq, "before": e.Seq - e.joined - 1, "first": e.First, "last": e.Last, "consumer": of.Name,
-		"moved_later": e.MovedLater, "any": queue, "has": has, "takes": cmp.Or(s.takes, streams.Pattern(takes)),
+		"moved_later": e.MovedLater, "any": queue, "has": has, "takes": cmp.Or(s.takes, wildcard.Pattern(takes)),
 	})
 	if err != nil {
 		return 0, fmt.Errorf("find missing messages: %w", err)

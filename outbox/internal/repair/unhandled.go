@@ -13,8 +13,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -75,20 +76,20 @@ func NoteUnhandled(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, 
 			scope, timeout = append(scope, p.Scope...), max(timeout, p.Timeout)
 		}
 	}
-	if handled := slices.DeleteFunc(slices.Clone(subjects), func(s string) bool { return !streams.AnyCovers(known, s) }); len(handled) > 0 {
+	if handled := slices.DeleteFunc(slices.Clone(subjects), func(s string) bool { return !wildcard.AnyCovers(known, s) }); len(handled) > 0 {
 		if err := database.Exec(ctx, conn, "assign subjects to the workers that handle them", assignSQL, stream, handled[:min(len(handled), maxUnhandled)]); err != nil {
 			return err
 		}
 	}
-	subjects = slices.DeleteFunc(subjects, func(s string) bool { return streams.AnyCovers(known, s) })
+	subjects = slices.DeleteFunc(subjects, func(s string) bool { return wildcard.AnyCovers(known, s) })
 	expected := slices.Concat(scope, s.CachedInfo().Config.Subjects, streams.Carried(s.CachedInfo().Config))
-	if others := slices.DeleteFunc(slices.Clone(subjects), func(s string) bool { return streams.AnyCovers(expected, s) }); len(others) > 0 {
+	if others := slices.DeleteFunc(slices.Clone(subjects), func(s string) bool { return wildcard.AnyCovers(expected, s) }); len(others) > 0 {
 		if err := conn.QueryRow(ctx, widenSQL, stream, others[:min(len(others), maxUnhandled)]).Scan(&others); err != nil {
 			return fmt.Errorf("assign workers to the subjects that no stream accepts: %w", err)
 		}
 		scope = append(scope, others...)
 	}
-	subjects = slices.DeleteFunc(subjects, func(s string) bool { return !streams.AnyCovers(scope, s) })
+	subjects = slices.DeleteFunc(subjects, func(s string) bool { return !wildcard.AnyCovers(scope, s) })
 	if subjects = subjects[:min(len(subjects), maxUnhandled)]; len(subjects) == 0 {
 		return nil
 	}
@@ -119,7 +120,7 @@ func withoutConsumer(ctx context.Context, s jetstream.Stream, reserved []string,
 			taken = append(taken, filters...)
 		}
 	}
-	isTaken := func(subject string) bool { return streams.AnyCovers(taken, subject) }
+	isTaken := func(subject string) bool { return wildcard.AnyCovers(taken, subject) }
 	all := !slices.ContainsFunc(s.CachedInfo().Config.Subjects, func(pattern string) bool { return !isTaken(pattern) })
 	if list.Err() != nil || all && s.CachedInfo().State.NumSubjects > fewSubjects || listed < s.CachedInfo().State.Consumers { // a consumer without a leader is not listed
 		return nil, list.Err()

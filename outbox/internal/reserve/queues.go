@@ -8,7 +8,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
@@ -39,7 +40,7 @@ type queue struct {
 }
 
 func (r *Reserve) queueOf(subject string) *queue {
-	return r.queues[slices.IndexFunc(r.queues, func(q *queue) bool { return streams.FiltersTake(q.filters, subject) })]
+	return r.queues[slices.IndexFunc(r.queues, func(q *queue) bool { return wildcard.FiltersTake(q.filters, subject) })]
 }
 
 // measure asks NATS for the queues and their undelivered jobs. The reserve stores subjects rather than queues, so when a
@@ -73,7 +74,7 @@ func (r *Reserve) measure(ctx context.Context) error {
 		if len(filters) == 0 {
 			filters = []string{">"}
 		}
-		add(filters, streams.Pattern(filters), int(c.NumPending))
+		add(filters, wildcard.Pattern(filters), int(c.NumPending))
 		taken, rest = append(taken, filters...), rest-int(c.NumPending)-c.NumAckPending
 	}
 	if err := consumers.Err(); err != nil {
@@ -84,7 +85,7 @@ func (r *Reserve) measure(ctx context.Context) error {
 		return fmt.Errorf("measure the queues: %w", err)
 	}
 	slices.Sort(taken)
-	add(nil, "^(?!"+streams.Pattern(taken)+")", max(rest, 0))
+	add(nil, "^(?!"+wildcard.Pattern(taken)+")", max(rest, 0))
 	r.queues, r.unmeasured = queues, load{}
 	return nil
 }

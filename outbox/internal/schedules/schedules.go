@@ -14,9 +14,9 @@ import (
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/internal/cron"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/uuidv7"
+	"github.com/jetboxhq/jetbox/internal/job/cron"
+	"github.com/jetboxhq/jetbox/internal/job/uuidv7"
 )
 
 // EnqueueDue enqueues all messages whose time has come. A schedule that fails holds up no other.

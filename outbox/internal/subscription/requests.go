@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 )
 
 // During a deployment that adds a subject to a subscription, the leader may still have the old configuration, and an event that it
@@ -28,7 +28,7 @@ func (im *Importer) wanted(ctx context.Context) ([]string, error) {
 	if err := im.Conn.QueryRow(ctx, requestedSQL, im.Stream).Scan(&requested); err != nil {
 		return nil, fmt.Errorf("read the subjects of the standby relays: %w", err)
 	}
-	requested = slices.DeleteFunc(requested, func(s string) bool { return streams.AnyCovers(im.Subjects, s) })
+	requested = slices.DeleteFunc(requested, func(s string) bool { return wildcard.AnyCovers(im.Subjects, s) })
 	return append(slices.Clip(im.Subjects), requested...), nil
 }
 

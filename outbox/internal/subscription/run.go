@@ -14,7 +14,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/outbox/internal/metrics"
 )
@@ -114,7 +115,7 @@ func Open(ctx context.Context, js jetstream.JetStream, name string, subjects []s
 			"read them again after a restore: publish the events to a stream with retention: limits", info.Config.Retention)
 	}
 	for _, s := range subjects {
-		if c := info.Config; len(c.Subjects) > 0 && len(c.Sources) == 0 && c.SubjectTransform == nil && !streams.Overlap(c.Subjects, []string{s}) {
+		if c := info.Config; len(c.Subjects) > 0 && len(c.Sources) == 0 && c.SubjectTransform == nil && !wildcard.Overlap(c.Subjects, []string{s}) {
 			return nil, fmt.Errorf("the stream accepts only the subjects %s, so it has no events on %s: correct the subscription", strings.Join(c.Subjects, ", "), s)
 		}
 	}
@@ -178,8 +179,8 @@ func (im *Importer) importBatch(ctx context.Context, first *nats.Msg, more <-cha
 			return cmp.Or(save(), ErrInterrupted)
 		}
 		next.advance(meta)
-		foreign = foreign || !streams.AnyCovers(im.Subjects, m.Subject)
-		if streams.AnyCovers(im.imports, m.Subject) {
+		foreign = foreign || !wildcard.AnyCovers(im.Subjects, m.Subject)
+		if wildcard.AnyCovers(im.imports, m.Subject) {
 			events, bytes = append(events, newEvent(m, meta, next)), bytes+len(m.Data)
 		}
 	}

@@ -12,9 +12,10 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/internal/streams"
-	"github.com/jetboxhq/jetbox/internal/uuidv7"
-	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/job/uuidv7"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 )
 
 // A subscription skips some events on purpose: events before its start, events in an accepted gap, and earlier events on
@@ -79,7 +80,7 @@ func (p *position) excludes(e *event) bool {
 	created, hasTime := uuidv7.Time(e.ID)
 	return hasTime && slices.ContainsFunc(p.Cutoffs, func(c cutoff) bool {
 		before := c.Before.Truncate(time.Millisecond) // the timestamp in an ID has a resolution of one millisecond
-		return e.generation > c.Generation && created.Before(before) && !streams.AnyCovers(c.Except, e.subject)
+		return e.generation > c.Generation && created.Before(before) && !wildcard.AnyCovers(c.Except, e.subject)
 	})
 }
 
@@ -89,7 +90,7 @@ func (im *Importer) noteSubjects(ctx context.Context, stream jetstream.Stream) e
 	if slices.Equal(next.Subjects, im.imports) {
 		return nil
 	}
-	if slices.ContainsFunc(im.imports, func(s string) bool { return !streams.AnyCovers(next.Subjects, s) }) {
+	if slices.ContainsFunc(im.imports, func(s string) bool { return !wildcard.AnyCovers(next.Subjects, s) }) {
 		if err := next.addCutoff(ctx, stream, next.CompleteUntil, next.Subjects); err != nil {
 			return err
 		}

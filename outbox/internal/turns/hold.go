@@ -10,8 +10,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/enqueue"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/enqueue"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
@@ -24,7 +24,7 @@ import (
 // consists of the rule's pattern and a flag that says whether each key has a waiting line of its own.
 func RuleFor(rules []string, subject string) string {
 	for _, rule := range rules {
-		if pattern, _, _ := strings.Cut(rule, " "); streams.Covers(pattern, subject) {
+		if pattern, _, _ := strings.Cut(rule, " "); wildcard.Covers(pattern, subject) {
 			return rule
 		}
 	}

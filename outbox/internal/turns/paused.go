@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/job/wildcard"
 )
 
 const (
@@ -42,5 +42,5 @@ func (p *PausedQueues) Release(ctx context.Context) error {
 	if p.firstSeen = seen; len(filters) == 0 {
 		return nil
 	}
-	return database.Exec(ctx, p.Conn, "exempt the jobs of paused queues from shared limits", exemptSQL, filters, streams.Pattern(filters))
+	return database.Exec(ctx, p.Conn, "exempt the jobs of paused queues from shared limits", exemptSQL, filters, wildcard.Pattern(filters))
 }
