@@ -160,6 +160,12 @@ export class Jetbox<Tx extends Db, Db = Tx> {
     return this.change(tx, 'SELECT jetbox.cancel($1::text::uuid)::text AS changed', [id])
   }
 
+  /** Like `cancel` for many jobs, in one statement. It returns the IDs of the jobs that it has cancelled, sorted. */
+  async cancelEach(tx: Db, ids: readonly string[]): Promise<string[]> {
+    const sql = `SELECT to_json(jetbox.cancel_each(string_to_array($1::text, ',')::uuid[]))::text AS changed`
+    return JSON.parse((await this.write(tx, sql, [ids.join()])) ?? '[]')
+  }
+
   /** Moves a job that was enqueued with `runAt`. It returns false if the job is no longer scheduled. */
   async reschedule(tx: Db, id: string, runAt: Date): Promise<boolean> {
     const sql = 'SELECT jetbox.reschedule($1::text::uuid, $2::text::timestamptz)::text AS changed'
@@ -173,9 +179,14 @@ export class Jetbox<Tx extends Db, Db = Tx> {
   }
 
   private async change(tx: Db, sql: string, params: string[]): Promise<boolean> {
+    return (await this.write(tx, sql, params)) === 'true'
+  }
+
+  /** Runs a statement that changes jobs, and returns its column `changed`. */
+  private async write(tx: Db, sql: string, params: string[]): Promise<string | null | undefined> {
     const [row] = await query<Db>(this.options.db, tx, sql, params)
     this.tests.changes++
-    return row?.changed === 'true'
+    return row?.changed
   }
 
   /** Installs or upgrades the schema. `run` also does this, if its database user is allowed to. */

@@ -44,6 +44,21 @@ for (const name of Object.keys(libraries)) {
       assert.equal((await jobs.status(root, id)).state, 'unknown')
     })
 
+    await t.test('cancels many jobs in the transaction of its caller', async () => {
+      const scheduled = await echo.enqueue(root, {}, { runAt })
+      await rolledBack(db, async tx => {
+        const [waiting, kept] = [await echo.enqueue(tx, {}), await echo.enqueue(tx, {})]
+        const cancelled: string[] = await jobs.cancelEach(tx, [scheduled, randomUUID(), waiting, waiting])
+        assert.deepEqual(cancelled, [scheduled, waiting].sort())
+        assert.deepEqual([await jobs.cancelEach(tx, [waiting]), await jobs.cancelEach(tx, [])], [[], []])
+        assert.deepEqual(
+          (await jobs.runEnqueued(tx)).map(job => job.id),
+          [kept],
+        )
+      })
+      assert.deepEqual(await jobs.cancelEach(root, [scheduled]), [scheduled])
+    })
+
     await t.test('names an invalid job without its payload, and enqueues none', async () => {
       const id = randomUUID()
       const list = [echo.prepare({}, { id }), echo.prepare({ card: 'secret' }, { key: 'k'.repeat(5000) })]

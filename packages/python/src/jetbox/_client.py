@@ -14,6 +14,7 @@ from ._outcomes import JetboxError
 from ._status import JobStatus, checked, pauses, read_status
 
 _CANCEL = "SELECT jetbox.cancel(%s::text::uuid)::text"
+_CANCEL_EACH = "SELECT unnest(jetbox.cancel_each(string_to_array(%s::text, ',')::uuid[]))::text"
 _RESCHEDULE = "SELECT jetbox.reschedule(%s::text::uuid, %s::text::timestamptz)::text"
 _REMOVE_SCHEDULE = "DELETE FROM jetbox.repeat WHERE name = %s::text RETURNING name"
 
@@ -68,6 +69,13 @@ class Client(Generic[Tx]):
 
     async def acancel(self, tx: Tx, job_id: JobID) -> bool:
         return await self._asql(tx)(_CANCEL, checked(job_id)) == ["true"]
+
+    def cancel_each(self, tx: Tx, job_ids: Iterable[JobID]) -> list[str]:
+        """Like cancel for many jobs, in one statement. Returns the IDs of the jobs that it has cancelled, sorted."""
+        return complete(self._sql(tx)(_CANCEL_EACH, ",".join(map(checked, job_ids))))
+
+    async def acancel_each(self, tx: Tx, job_ids: Iterable[JobID]) -> list[str]:
+        return await self._asql(tx)(_CANCEL_EACH, ",".join(map(checked, job_ids)))
 
     def reschedule(self, tx: Tx, job_id: JobID, run_at: datetime) -> bool:
         """Move a job that was enqueued with run_at. Returns False if it is no longer scheduled."""

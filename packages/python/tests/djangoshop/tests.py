@@ -15,7 +15,7 @@ from django.db import connection, transaction
 from django.test import SimpleTestCase, TestCase, TransactionTestCase, modify_settings, override_settings
 from django.utils import timezone
 
-from jetbox.django import enqueue_many, enqueued, prepare, run_enqueued, using
+from jetbox.django import cancel_each, enqueue_many, enqueued, prepare, run_enqueued, using
 from jetbox.django._options import options_of
 
 from .framework import InvalidTask, TaskResultDoesNotExist, TaskResultStatus
@@ -44,6 +44,14 @@ class BackendTests(TestCase):
         self.assertEqual(run_enqueued(), [])
         self.assertEqual([job.id for job in run_enqueued(until=tomorrow)], [result.id])
         self.assertEqual(enqueued(), [])
+
+    def test_many_tasks_are_cancelled_with_their_transaction(self) -> None:
+        ids = [echo.enqueue(n).id for n in range(3)]
+        with transaction.atomic():
+            self.assertEqual(cancel_each(ids), sorted(ids))
+            transaction.set_rollback(True)
+        self.assertEqual(cancel_each(ids[1:]), sorted(ids[1:]))
+        self.assertEqual([job.id for job in run_enqueued()], ids[:1])
 
     def test_an_unknown_result_does_not_exist(self) -> None:
         for result_id in ("nonsense", str(uuid4())):

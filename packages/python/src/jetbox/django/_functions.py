@@ -85,6 +85,11 @@ def cancel(job_id: JobID, *, backend: str = "default") -> bool:
     return backend_for(backend)._client().cancel(None, job_id)
 
 
+def cancel_each(job_ids: Iterable[JobID], *, backend: str = "default") -> list[str]:
+    """Like cancel for many tasks, in one statement. Returns the IDs of the tasks that it has cancelled, sorted."""
+    return backend_for(backend)._client().cancel_each(None, job_ids)
+
+
 def reschedule(job_id: JobID, run_at: datetime, *, backend: str = "default") -> bool:
     """Move a task that was enqueued with run_after. Returns False if it is no longer scheduled."""
     return backend_for(backend)._client().reschedule(None, job_id, run_at)
