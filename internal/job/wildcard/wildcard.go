@@ -9,6 +9,9 @@ import (
 
 // Covers reports whether pattern matches all that subject stands for. Both may hold the wildcards * and >.
 func Covers(pattern, subject string) bool {
+	if pattern != subject && isLiteral(pattern) { // the usual case when every job is compared with hundreds of handlers
+		return false
+	}
 	for {
 		p, morePattern, pMore := strings.Cut(pattern, ".")
 		s, moreSubject, sMore := strings.Cut(subject, ".")
@@ -23,6 +26,10 @@ func Covers(pattern, subject string) bool {
 		}
 		pattern, subject = morePattern, moreSubject
 	}
+}
+
+func isLiteral(pattern string) bool {
+	return strings.IndexByte(pattern, '*') < 0 && !strings.HasSuffix(pattern, ">")
 }
 
 // FiltersTake says whether a consumer with these filters gets the subject. One without any gets all.
@@ -65,20 +72,27 @@ func Overlap(a, b []string) bool {
 		return true
 	}
 	return slices.ContainsFunc(a, func(one string) bool {
-		return slices.ContainsFunc(b, func(other string) bool { return meet(strings.Split(one, "."), strings.Split(other, ".")) })
+		return slices.ContainsFunc(b, func(other string) bool { return meet(one, other) })
 	})
 }
 
-func meet(a, b []string) bool {
-	for i := range min(len(a), len(b)) {
-		switch {
-		case a[i] == ">" || b[i] == ">":
-			return true
-		case a[i] != b[i] && a[i] != "*" && b[i] != "*":
-			return false
-		}
+func meet(a, b string) bool {
+	if isLiteral(a) && isLiteral(b) {
+		return a == b
 	}
-	return len(a) == len(b)
+	for {
+		x, moreA, aMore := strings.Cut(a, ".")
+		y, moreB, bMore := strings.Cut(b, ".")
+		switch {
+		case x == ">" || y == ">":
+			return true
+		case x != y && x != "*" && y != "*":
+			return false
+		case !aMore || !bMore:
+			return aMore == bMore
+		}
+		a, b = moreA, moreB
+	}
 }
 
 // Circle returns the first of the steps, from what a pattern covers to a subject, that leads back to itself, and -1 if
