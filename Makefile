@@ -151,6 +151,10 @@ record: build ## record the interfaces and the schema of a release, for compatib
 release: ## build archives for Linux, macOS and Windows, an SBOM and checksums in dist/
 	deploy/release
 
+.PHONY: rehearse
+rehearse: ## record, build, install and run a release in a temporary clone, and publish nothing (VERSION=v0.1.0 PLATFORMS=linux/amd64)
+	deploy/rehearse "$(VERSION)"
+
 .PHONY: packages
 packages: ## build the npm tarballs and the wheels in dist/ (VERSION=v0.1.0 PLATFORMS=linux/amd64; needs npm and Python 3.11)
 	python3 packages/pack.py $(if $(VERSION),--version $(VERSION)) $(if $(PLATFORMS),--platforms $(PLATFORMS))

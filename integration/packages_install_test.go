@@ -216,8 +216,8 @@ func TestPackages_HaveABinaryForEveryPlatform(t *testing.T) {
 		"win32-x64": "win_amd64", "win32-arm64": "win_arm64",
 	} {
 		binary := map[bool]string{true: "jetbox.exe", false: "jetbox"}[strings.HasPrefix(platform, "win32")]
-		listed := mustExecute(t, dist, nil, "tar", "-tvzf", "npm/jetbox-"+platform+"-1.2.3-rc.4.tgz", "package/"+binary)
-		if version := main.OptionalDependencies["jetbox-"+platform]; version != "1.2.3-rc.4" || !strings.HasPrefix(listed, "-rwxr-xr-x") {
+		listed := mustExecute(t, dist, nil, "tar", "-tvzf", "npm/jetboxhq-"+platform+"-1.2.3-rc.4.tgz", "package/"+binary)
+		if version := main.OptionalDependencies["@jetboxhq/"+platform]; version != "1.2.3-rc.4" || !strings.HasPrefix(listed, "-rwxr-xr-x") {
 			t.Errorf("%s: the main package depends on version %q, and the binary is %s", platform, version, listed)
 		}
 		wheels, err := filepath.Glob(dist + "/pypi/jetbox-1.2.3rc4-py3-none-" + tag + ".whl")

@@ -26,6 +26,10 @@ PLATFORMS = {
     "windows/arm64": ("win32-arm64", "win_arm64"),
 }
 
+# The versions that Go, npm and PyPI all accept, as in deploy/record. From v2 on, Go needs another module path.
+NUMBER = "(0|[1-9][0-9]*)"
+VERSION = rf"v[01]\.{NUMBER}\.{NUMBER}(-(alpha|beta|rc)\.{NUMBER})?"
+
 
 def executable(platform: str) -> str:
     return "jetbox.exe" if platform.startswith("windows/") else "jetbox"
@@ -54,14 +58,14 @@ def pack_node(binaries: dict[str, Path], version: str, work: Path, out: Path) ->
     del manifest["devDependencies"], manifest["scripts"]
     for platform, binary in binaries.items():
         system, cpu = PLATFORMS[platform][0].split("-")
-        name = f"jetbox-{system}-{cpu}"
+        name, directory = f"@jetboxhq/{system}-{cpu}", work / f"{system}-{cpu}"  # npm refuses unscoped names with win32
         manifest["optionalDependencies"][name] = version
-        (work / name).mkdir()
-        shutil.copy(binary, work / name / executable(platform))
-        (work / name / executable(platform)).chmod(0o755)
+        directory.mkdir()
+        shutil.copy(binary, directory / executable(platform))
+        (directory / executable(platform)).chmod(0o755)
         own = {"name": name, "description": f"The jetbox binary for {platform}", "os": [system], "cpu": [cpu]}
         shared = {key: manifest[key] for key in ("version", "license", "repository")}
-        npm_pack(work / name, own | shared | {"preferUnplugged": True}, out)  # Yarn must not keep the binary in a zip
+        npm_pack(directory, own | shared | {"preferUnplugged": True}, out)  # Yarn must not keep the binary in a zip
     npm_pack(main, manifest, out)
 
 
@@ -118,9 +122,9 @@ def main() -> None:
     parser.add_argument("--binary", type=Path, help="a file to pack for every platform instead of compiling one")
     parser.add_argument("--out", type=Path, default=ROOT / "dist", help="gets the directories npm and pypi")
     args = parser.parse_args()
+    if not re.fullmatch(VERSION, args.version):
+        parser.error(f"'{args.version}' is not a version that Go, npm and PyPI all accept: use v1.2.3 or v1.2.3-rc.1")
     version = args.version.removeprefix("v")
-    if not re.fullmatch(r"\d+\.\d+\.\d+(-(alpha|beta|rc)\.\d+)?", version):
-        parser.error(f"{args.version} is not a version that npm and PyPI both accept: use v1.2.3 or v1.2.3-rc.1")
     npm, pypi = args.out.resolve() / "npm", args.out.resolve() / "pypi"
     for directory in (npm, pypi):
         if directory.exists():

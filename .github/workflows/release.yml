@@ -23,24 +23,25 @@ jobs:
         with:
           fetch-depth: 0 # the go command makes the version from the tags
           persist-credentials: false
-      - name: check that the release has been recorded, and that the secrets for publishing are set
+      - name: check that the release has been recorded
         run: |
           if [ ! -e "integration/released/$GITHUB_REF_NAME.sql.gz" ]; then
             echo "$GITHUB_REF_NAME has not been recorded: run make record for the next version, as described in CONTRIBUTING.md" >&2
             exit 1
-          elif [ "$HAS_TOKENS" != true ]; then
-            echo "a secret is missing: set NPM_TOKEN and PYPI_TOKEN in the repository's settings, and re-run the failed jobs" >&2
-            exit 1
           fi
-        env:
-          HAS_TOKENS: ${{ secrets.NPM_TOKEN != '' && secrets.PYPI_TOKEN != '' }}
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
         with:
-          go-version-file: go.mod
-          cache: false # what is published depends on no other run
+          go-version: "1.26" # the newest patch release, as in checks.yml; go.mod names the oldest
+          check-latest: true
+          cache: false # the files of a release depend on no other run
+      - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
+        with:
+          node-version: "24"
+          package-manager-cache: false
       - uses: docker/setup-buildx-action@37fe631027851001ddb9b187196cc803df7f5f0e # v4.3.0
       - run: make release
       - run: make packages VERSION="$GITHUB_REF_NAME"
+      - run: deploy/try-release "$GITHUB_REF_NAME"
       - name: build the images for all platforms, and start one of them
         run: |
           docker buildx bake --file deploy/images.hcl
@@ -54,13 +55,40 @@ jobs:
           name: dist
           path: dist.tar
 
-  publish:
+  # Each registry has its own job, so that one cannot block the others. Every job can be run again, and completes what is missing.
+  github:
     needs: [check, build]
     runs-on: ubuntu-latest
     timeout-minutes: 30
     permissions:
-      contents: write # the release and its files
-      packages: write # the images
+      contents: write
+    steps:
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        with:
+          name: dist
+      - run: tar -xf dist.tar
+      # The release stays a draft until it has all of its files.
+      - run: |
+          gh release view "$GITHUB_REF_NAME" >/dev/null ||
+            gh release create "$GITHUB_REF_NAME" --draft --verify-tag --prerelease="$PRERELEASE" --notes "$NOTES"
+          draft=$(gh release view "$GITHUB_REF_NAME" --json isDraft --jq .isDraft)
+          if [ "$draft" = true ]; then
+            gh release upload "$GITHUB_REF_NAME" --clobber dist/jetbox-* dist/checksums.txt
+            gh release edit "$GITHUB_REF_NAME" --draft=false
+          fi
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+          PRERELEASE: ${{ contains(github.ref_name, '-') }}
+          NOTES: "[What has changed](${{ github.server_url }}/${{ github.repository }}/blob/${{ github.ref_name }}/CHANGELOG.md)"
+
+  image:
+    needs: [check, build]
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    permissions:
+      contents: read
+      packages: write
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -75,34 +103,55 @@ jobs:
           registry: ghcr.io
           username: ${{ github.actor }}
           password: ${{ github.token }}
-      - run: IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}:$GITHUB_REF_NAME" docker buildx bake --file deploy/images.hcl --push
-      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --prerelease="$PRERELEASE" --notes "$NOTES" dist/jetbox-* dist/checksums.txt
-        env:
-          GH_TOKEN: ${{ github.token }}
-          PRERELEASE: ${{ contains(github.ref_name, '-') }}
-          NOTES: "[What has changed](${{ github.server_url }}/${{ github.repository }}/blob/${{ github.ref_name }}/CHANGELOG.md)"
+      # A version keeps the image that was pushed first. A prerelease does not become latest.
+      - run: |
+          name=ghcr.io/${GITHUB_REPOSITORY,,}
+          export IMAGE=$name:$GITHUB_REF_NAME
+          docker buildx imagetools inspect "$IMAGE" >/dev/null || docker buildx bake --file deploy/images.hcl --push
+          if [[ $GITHUB_REF_NAME != *-* ]]; then docker buildx imagetools create --tag "$name:latest" "$IMAGE"; fi
 
-  packages:
-    needs: publish
+  # The next two registries trust this file's name and the environment, and need no secret. See "Before the first release" in CONTRIBUTING.md.
+  npm:
+    needs: [check, build]
     runs-on: ubuntu-latest
     timeout-minutes: 30
+    environment: release
+    permissions:
+      id-token: write
     steps:
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           name: dist
       - run: tar -xf dist.tar
-      # Both uploads skip what is already published, so that the job can be run again. The main package follows its binaries.
+      - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
+        with:
+          node-version: "24" # its npm supports OIDC, which needs 11.5.1 or newer
+          check-latest: true
+          package-manager-cache: false
+      # The main package comes last, so that nobody can install it without its binary.
       - run: |
-          npm config set //registry.npmjs.org/:_authToken "$NPM_TOKEN"
           version=${GITHUB_REF_NAME#v} tag=latest
           if [[ $version == *-* ]]; then tag=next; fi
-          for file in dist/npm/jetbox-[a-z]*.tgz "dist/npm/jetbox-$version.tgz"; do
-            name=$(basename "$file" "-$version.tgz")
-            test -n "$(npm view "$name@$version" version 2>/dev/null)" || npm publish --tag "$tag" "./$file"
+          for file in dist/npm/jetboxhq-*.tgz "dist/npm/jetbox-$version.tgz"; do
+            name=$(tar -xOzf "$file" package/package.json | node -p 'JSON.parse(fs.readFileSync(0)).name')
+            test -n "$(npm view "$name@$version" version 2>/dev/null)" || npm publish --access public --tag "$tag" "./$file"
           done
         env:
-          NPM_TOKEN: ${{ secrets.NPM_TOKEN }}
-      - run: pipx run twine==6.1.0 upload --non-interactive --skip-existing dist/pypi/*.whl
-        env:
-          TWINE_USERNAME: __token__
-          TWINE_PASSWORD: ${{ secrets.PYPI_TOKEN }}
+          NPM_CONFIG_LOGLEVEL: verbose # only this level says why authentication with OIDC has failed
+
+  pypi:
+    needs: [check, build]
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    environment: release
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        with:
+          name: dist
+      - run: tar -xf dist.tar
+      - uses: pypa/gh-action-pypi-publish@dc37677b2e1c63e2034f94d8a5b11f265b73ba33 # v1.14.2
+        with:
+          packages-dir: dist/pypi
+          skip-existing: true

@@ -10,7 +10,7 @@ export const command = { JETBOX_COMMAND: 'npx jetbox' }
 /** Returns the path of the jetbox binary. */
 export function binary(): string {
   if (process.env.JETBOX_BINARY) return process.env.JETBOX_BINARY
-  const name = `jetbox-${process.platform}-${process.arch}`
+  const name = `@jetboxhq/${process.platform}-${process.arch}`
   try {
     return resolveModule(`${name}/jetbox${process.platform === 'win32' ? '.exe' : ''}`)
   } catch (cause) {
