@@ -11,16 +11,18 @@
 //
 //	broker ─▶ queue ─▶ processor: { which IDs are known ─▶ handlers ─▶ IDs and results ─▶ COMMIT } ─▶ ack
 //
-// These are packages below internal. The processor runs each batch in up to three steps:
+// These are packages below internal.
 //
-//  1. Together, in one transaction.
-//  2. If anything fails, again with savepoints. The messages that fail are undone and put on record, and the others
-//     commit.
-//  3. If that breaks too, each message by itself: one of them may have ended the connection, taken too long, or made
-//     COMMIT fail.
+// # Ways to run a handler
 //
-// A message that comes again, or is the only new one of its batch, begins with the second step. A message runs by
-// itself if an earlier delivery of it has no attempt on record.
+//	handler                 transaction             a call covers    after a failed call
+//	OnTx, OnSQLTx           shared with a batch     one message      its savepoint is rolled back
+//	OnBatch, SQLFunction    shared with a batch     many messages    its savepoint is rolled back, and the other messages run again
+//	with OwnTransaction     one for each message    one message      its changes are rolled back
+//	On                      none                    one message      nothing is undone
+//
+// If a shared transaction breaks, for example because its connection is lost or COMMIT fails, each of its messages runs again in
+// a transaction of its own. So does a message that is suspected of having crashed a worker.
 //
 // # What counts as an attempt
 //

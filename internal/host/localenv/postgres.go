@@ -1,10 +1,10 @@
 //go:build unix
 
-// Package localenv runs private servers for development, the demo and tests: PostgreSQL from installed programs, Docker
-// or a build that is fetched once, and NATS inside this process.
+// Package localenv runs a private PostgreSQL server for development, the demo and tests. It uses installed programs, Docker,
+// or a build that it downloads once.
 //
-// What they stored survives Stop and kill -9. They are not for production: one node, without backups and TLS, which
-// nothing outside this machine can reach. The caller names the directory for their data, logs and passwords.
+// The data survives Stop and kill -9. The server is not for production: it is a single node without backups or TLS, and
+// only this machine can reach it. The caller names the directory for its data, logs and passwords.
 package localenv
 
 import (
