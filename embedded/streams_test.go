@@ -50,7 +50,7 @@ func TestRollback_OfARenamedStreamRepeatsNoCall(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i, stream := range []string{"SHOP", "JOBS"} {
-		// A worker that joins a stream while its messages are being moved away may repeat calls, as docs/streams.md says.
+		// A worker that joins a stream while its messages are being moved away may repeat calls, as docs/nats.md says.
 		testenv.Eventually(t, "the previous rename to finish", func() bool {
 			s, err := js.Stream(t.Context(), stream)
 			return errors.Is(err, jetstream.ErrStreamNotFound) || err == nil && s.CachedInfo().State.Msgs == 0

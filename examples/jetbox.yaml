@@ -111,7 +111,7 @@ worker:
   drain_timeout: 25s # how long work in progress may take when the worker stops (SHUTDOWN_TIMEOUT)
 
   # Named queues have their own backlog and capacity, so that their handlers do not delay the
-  # others. Omitted settings are inherited from the worker. See docs/queues.md.
+  # others. Omitted settings are inherited from the worker. See docs/workers.md.
   # queues:
   #   bulk: {calls: 4, concurrency: 2, batch: 100}
 

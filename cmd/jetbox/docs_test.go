@@ -56,7 +56,7 @@ func TestHandlersPage_HasFilesThatLoad(t *testing.T) {
 
 func TestDocs_HaveConfigurationFilesThatLoad(t *testing.T) {
 	t.Parallel()
-	for _, page := range []string{"README.md", "docs/configuration.md", "docs/events.md", "docs/guide.md", "docs/queues.md", "docs/retries.md", "docs/steps.md"} {
+	for _, page := range []string{"README.md", "docs/configuration.md", "docs/events.md", "docs/guide.md", "docs/retries.md", "docs/steps.md", "docs/workers.md"} {
 		for _, text := range blocks(t, page, "yaml") {
 			if _, err := config.Load(yaml(t, text)); err != nil {
 				t.Errorf("%s: %v in\n%s", page, err, text)

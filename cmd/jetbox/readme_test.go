@@ -133,6 +133,7 @@ func TestConfigurationPage_NamesEveryVariable(t *testing.T) {
 
 var (
 	link    = regexp.MustCompile(`\]\(([^)#: ]*)(#[^) ]*)?\)`)
+	ownURL  = regexp.MustCompile(`https://github\.com/jetboxhq/jetbox/(?:blob|tree)/main/`)
 	heading = regexp.MustCompile(`(?m)^#+ (.*)$`)
 	oldName = regexp.MustCompile(`<a id="([^"]+)">`)
 	noWord  = regexp.MustCompile(`[^\p{L}\p{N} _-]`)
@@ -152,7 +153,7 @@ func anchors(page string) (list []string) {
 func TestDocs_HaveNoBrokenLink(t *testing.T) {
 	t.Parallel()
 	var pages []string
-	for _, pattern := range []string{"*.md", "docs/*.md", "examples/README.md", "examples/*/README.md", "integration/*/README.md"} {
+	for _, pattern := range []string{"*.md", "docs/*.md", "examples/README.md", "examples/*/README.md", "integration/*/README.md", "packages/*/*.md"} {
 		matches, err := fs.Glob(os.DirFS("../.."), pattern)
 		if err != nil {
 			t.Fatal(err)
@@ -160,7 +161,8 @@ func TestDocs_HaveNoBrokenLink(t *testing.T) {
 		pages = append(pages, matches...)
 	}
 	for _, page := range pages {
-		for _, m := range link.FindAllStringSubmatch(readPage(t, page), -1) {
+		root := strings.Repeat("../", strings.Count(page, "/"))
+		for _, m := range link.FindAllStringSubmatch(ownURL.ReplaceAllString(readPage(t, page), root), -1) {
 			target := filepath.Join("../..", page)
 			if m[1] != "" {
 				target = filepath.Join(filepath.Dir(target), m[1])
@@ -173,12 +175,31 @@ func TestDocs_HaveNoBrokenLink(t *testing.T) {
 	}
 }
 
-// The alerts of released versions link to these sections.
-func TestDocs_KeepTheTargetsOfReleasedAlerts(t *testing.T) {
+// The alerts, messages, packages and examples of released versions name these pages and sections.
+func TestDocs_KeepTheTargetsOfReleasedLinks(t *testing.T) {
 	t.Parallel()
-	for _, page := range []string{"docs/operations.md", "docs/run.md"} {
-		if !slices.Contains(anchors(readPage(t, page)), "#alerts") {
-			t.Errorf("%s#alerts does not exist", page)
+	for _, target := range []string{
+		"configuration.md", "hosting.md", "operations.md#alerts", "postgres.md", "production.md#connections-and-memory", "queues.md",
+		"reference.md", "retries.md", "run.md#alerts", "schedules.md#periodic-jobs", "security.md", "states.md#expiry",
+		"steps.md#run-a-job-after-a-batch", "upgrade.md",
+	} {
+		page, anchor, _ := strings.Cut(target, "#")
+		if text := readPage(t, "docs/"+page); anchor != "" && !slices.Contains(anchors(text), "#"+anchor) {
+			t.Errorf("docs/%s does not exist", target)
 		}
+	}
+}
+
+func TestDocs_HaveAnIndexOfAllPages(t *testing.T) {
+	t.Parallel()
+	pages, err := fs.Glob(os.DirFS("../../docs"), "*.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	index := readPage(t, "docs/README.md")
+	unlisted := slices.DeleteFunc(pages, func(page string) bool { return strings.Contains(index, "]("+page+")") })
+	// production.md and queues.md only forward the readers of released links.
+	if want := []string{"README.md", "production.md", "queues.md"}; !slices.Equal(unlisted, want) {
+		t.Errorf("the index omits %q, want it to omit only %q", unlisted, want)
 	}
 }

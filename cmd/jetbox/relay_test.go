@@ -90,7 +90,7 @@ func TestWorker_TakesTheStreamsOfTheDatabaseThatItIsFor(t *testing.T) {
 
 func TestStreamsPage_HasAFileOfSeveralDatabases(t *testing.T) {
 	t.Parallel()
-	for _, text := range blocks(t, "docs/streams.md", "yaml") {
+	for _, text := range blocks(t, "docs/nats.md", "yaml") {
 		if f, err := config.Load(yaml(t, text)); err != nil || len(f.Databases) != 2 {
 			t.Errorf("%d databases, %v, want two", len(f.Databases), err)
 		}

@@ -26,7 +26,7 @@ type Parts struct {
 }
 
 // Budget divides a process's connections to Postgres among its parts. Every part has connections of its own, so a slow request or
-// page cannot delay jobs. docs/production.md lists the same figures.
+// page cannot delay jobs. docs/hosting.md lists the same figures.
 type Budget struct {
 	Standby int // the relay, while it is not the leader
 	Leader  int // the relay's additional connections while it is the leader

@@ -22,10 +22,8 @@ func TestBudget_HasTheTotalsThatTheManualGives(t *testing.T) {
 		}, 97, slog.New(slog.DiscardHandler)).Total()
 	}
 	want := fmt.Sprintf("up to %d connections, or %d with several queues", total(nil), total(map[string]inbox.Queue{"urgent": {}, "bulk": {}}))
-	for _, page := range []string{"guide.md", "production.md"} {
-		text, err := os.ReadFile("../../docs/" + page)
-		if err != nil || !strings.Contains(strings.Join(strings.Fields(string(text)), " "), want) {
-			t.Errorf("%s does not say %q (%v)", page, want, err)
-		}
+	text, err := os.ReadFile("../../docs/hosting.md")
+	if err != nil || !strings.Contains(strings.Join(strings.Fields(string(text)), " "), want) {
+		t.Errorf("docs/hosting.md does not say %q (%v)", want, err)
 	}
 }

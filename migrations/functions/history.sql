@@ -50,7 +50,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enabl
 	) AS j (subject, jobs) GROUP BY j.subject
 $$;
 
--- stats is the history for tools such as Grafana. docs/history.md describes its columns.
+-- stats is the history for tools such as Grafana. docs/operations.md describes its columns.
 CREATE OR REPLACE VIEW jetbox.stats AS
 SELECT at, seconds, handler COLLATE "default", done, failed, dead, backlog,
 	jetbox.percentile(times, 'wait', 0.5) AS wait_p50_seconds, jetbox.percentile(times, 'wait', 0.95) AS wait_p95_seconds,
