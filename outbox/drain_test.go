@@ -25,6 +25,9 @@ func TestRelay_KeepsItsLeaseWhenARefillEndsItsRest(t *testing.T) {
 	})
 }
 
+const maintenanceIsBlockedSQL = `SELECT EXISTS (SELECT FROM pg_stat_activity
+	WHERE datname = current_database() AND application_name = 'jetbox relay upkeep' AND wait_event_type = 'Lock')`
+
 func TestRelay_EnqueuesDueJobsWhileAMaintenanceTaskIsBlocked(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
@@ -35,14 +38,35 @@ func TestRelay_EnqueuesDueJobsWhileAMaintenanceTaskIsBlocked(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.relay()
-	const blockedSQL = `SELECT EXISTS (SELECT FROM pg_stat_activity
-		WHERE datname = current_database() AND application_name = 'jetbox relay upkeep' AND wait_event_type = 'Lock')`
-	testenv.Eventually(t, "a task to wait for the lock", func() bool { return ask[bool](l, blockedSQL) })
+	testenv.Eventually(t, "a task to wait for the lock", func() bool { return ask[bool](l, maintenanceIsBlockedSQL) })
 	l.exec(`SELECT jetbox.schedule($1, '1', now()), jetbox.every('often', '@every 1s', $1, '2', overlap => 'queue')`, l.prefix+".x")
 	testenv.Eventually(t, "the scheduled and the periodic job", func() bool {
 		return ask[int](l, `SELECT count(DISTINCT payload::text) FROM jetbox.outbox`) == 2
 	})
-	if !ask[bool](l, blockedSQL) {
+	if !ask[bool](l, maintenanceIsBlockedSQL) {
 		t.Error("the jobs were enqueued only after the task had stopped waiting")
+	}
+}
+
+func TestRelay_SkipsAnObsoleteScheduleWhileAMaintenanceTaskIsBlocked(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	l := newLab(t)
+	tx := l.begin()
+	if _, err := tx.Exec(t.Context(), `SET LOCAL idle_in_transaction_session_timeout = 0; LOCK TABLE jetbox.history`); err != nil {
+		t.Fatal(err)
+	}
+	l.relay()
+	testenv.Eventually(t, "a task to wait for the lock", func() bool { return ask[bool](l, maintenanceIsBlockedSQL) })
+	l.exec(`WITH stopped AS (INSERT INTO jetbox.repeat (name, cron, subject, payload, from_file, next_at) VALUES ('undeclared', '@every 1s', $1, '2', true, now()))
+		SELECT jetbox.schedule($1, '1', now())`, l.prefix+".x")
+	testenv.Eventually(t, "the scheduled job", func() bool { return ask[bool](l, `SELECT EXISTS (TABLE jetbox.outbox)`) })
+	if !ask[bool](l, `SELECT EXISTS (TABLE jetbox.repeat)`) || !ask[bool](l, maintenanceIsBlockedSQL) {
+		t.Error("the job was enqueued only after the task had stopped waiting")
+	}
+	commit(t, tx)
+	testenv.Eventually(t, "the schedule to be removed", func() bool { return !ask[bool](l, `SELECT EXISTS (TABLE jetbox.repeat)`) })
+	if got := ask[string](l, `SELECT string_agg(payload::text, ' ') FROM jetbox.outbox`); got != "1" {
+		t.Errorf("the outbox has the payloads %s, want only that of the scheduled job", got)
 	}
 }

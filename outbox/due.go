@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -16,25 +17,20 @@ import (
 
 // scheduler releases the jobs that are due. It runs concurrently with the periodic maintenance, so that a slow task cannot delay them.
 type scheduler struct {
-	conns   postgres.Borrower
-	upkeep  *upkeep
-	waiting chan<- struct{} // wakes the part of the relay that gives turns
-	log     *slog.Logger
+	conns    postgres.Borrower
+	program  program
+	obsolete chan<- struct{} // wakes the maintenance task that removes obsolete schedules
+	waiting  chan<- struct{} // wakes the part of the relay that gives turns
+	log      *slog.Logger
 
-	conn        *pgx.Conn // the connection for the current run of the tasks
-	hasObsolete bool      // some schedules belong only to processes that have stopped
+	finding, enqueueing, counting, expiring duty // each remembers its last error
 }
 
-// Run runs the tasks after each signal on due, until ctx is done.
+// Run releases the due jobs after each signal on due, until ctx is done.
 func (s *scheduler) Run(ctx context.Context, due <-chan struct{}) error {
 	defer s.conns.Close(ctx)
-	check := &duty{name: "look for obsolete schedules", do: s.findObsolete}
-	drop := &duty{name: "remove the schedules of stopped processes", do: s.upkeep.settings.dropObsoleteSchedules}
-	release := []*duty{
-		{name: "enqueue scheduled jobs", do: s.enqueueDue},
-		{name: "check batches", do: s.countBatches},
-		{name: "expire overdue answers", do: s.endWaits},
-	}
+	s.finding.name, s.enqueueing.name = "look for obsolete schedules", "enqueue scheduled jobs"
+	s.counting.name, s.expiring.name = "check batches", "expire overdue answers"
 	for {
 		select {
 		case <-ctx.Done():
@@ -42,14 +38,7 @@ func (s *scheduler) Run(ctx context.Context, due <-chan struct{}) error {
 		case <-time.After(lookEvery):
 			s.conns.CloseUnneeded(ctx)
 		case <-due:
-			err := s.runEach(ctx, check)
-			if err == nil && s.hasObsolete { // their handlers may be gone, so they must not run again
-				err = s.upkeep.exclusively(ctx, func() error { return drop.run(ctx, s.upkeep.conn, s.log) })
-			}
-			if err == nil {
-				err = s.runEach(ctx, release...)
-			}
-			if err != nil {
+			if err := s.releaseDue(ctx); err != nil {
 				return wait.UnlessDone(ctx, err)
 			}
 			wait.Signal(s.waiting) // a job that waits in Postgres may be due, and endWaits may have added some
@@ -57,36 +46,31 @@ func (s *scheduler) Run(ctx context.Context, due <-chan struct{}) error {
 	}
 }
 
-func (s *scheduler) runEach(ctx context.Context, tasks ...*duty) error {
+// releaseDue runs each task once. It returns an error only if the connection is lost or ctx is done.
+func (s *scheduler) releaseDue(ctx context.Context) error {
 	conn, release, err := s.conns.Acquire(ctx, false)
 	if err != nil {
 		return err
 	}
 	defer release()
-	s.conn = conn
-	for _, d := range tasks {
-		if err := d.run(ctx, conn, s.log); err != nil {
-			return err
-		}
+	// Obsolete schedules must not run again, because their handlers may be gone. They are skipped until the maintenance has removed them.
+	obsolete, err := s.program.obsoleteSchedules(ctx, conn)
+	if len(obsolete) > 0 {
+		wait.Signal(s.obsolete)
 	}
-	return nil
-}
-
-func (s *scheduler) findObsolete(ctx context.Context) (err error) {
-	s.hasObsolete, err = database.Value[bool](ctx, s.conn, "look for obsolete schedules", `SELECT EXISTS (`+obsoleteRepeatsSQL+`)`)
-	return err
-}
-
-func (s *scheduler) enqueueDue(ctx context.Context) error {
-	return schedules.EnqueueDue(ctx, s.conn, s.log)
+	return cmp.Or(
+		s.finding.report(ctx, conn, s.log, err),
+		s.enqueueing.report(ctx, conn, s.log, schedules.EnqueueDue(ctx, conn, s.log, obsolete)),
+		s.counting.report(ctx, conn, s.log, countBatches(ctx, conn)),
+		s.expiring.report(ctx, conn, s.log, endWaits(ctx, conn)))
 }
 
 const countBatchesSQL = `SELECT jetbox.count_batches()`
 
 // countBatches checks the progress of batches, and enqueues the final job of those that have ended.
-func (s *scheduler) countBatches(ctx context.Context) error {
+func countBatches(ctx context.Context, conn *pgx.Conn) error {
 	for more, rounds := true, 0; more && rounds < 20; rounds++ { // the next renewal of the lease signals any remaining work
-		if err := s.conn.QueryRow(ctx, countBatchesSQL).Scan(&more); err != nil {
+		if err := conn.QueryRow(ctx, countBatchesSQL).Scan(&more); err != nil {
 			return fmt.Errorf("check batches: %w", err)
 		}
 	}
@@ -94,6 +78,6 @@ func (s *scheduler) countBatches(ctx context.Context) error {
 }
 
 // endWaits retries the messages that timed out waiting for an external answer.
-func (s *scheduler) endWaits(ctx context.Context) error {
-	return database.Exec(ctx, s.conn, "run a periodic task", `SELECT jetbox.end_waits()`)
+func endWaits(ctx context.Context, conn *pgx.Conn) error {
+	return database.Exec(ctx, conn, "run a periodic task", `SELECT jetbox.end_waits()`)
 }

@@ -34,10 +34,14 @@ func (d *duty) due(now time.Time, atRest bool) bool {
 	return now.Sub(d.last) > every-lookEvery/2
 }
 
-// run runs the task. A repeated error is logged only at debug level.
+// run runs the task, and reports its result.
 func (d *duty) run(ctx context.Context, conn *pgx.Conn, log *slog.Logger) error {
 	d.last = time.Now()
-	err := d.do(ctx)
+	return d.report(ctx, conn, log, d.do(ctx))
+}
+
+// report passes the task's result to outlive. A repeated error is logged only at debug level.
+func (d *duty) report(ctx context.Context, conn *pgx.Conn, log *slog.Logger, err error) error {
 	level := slog.LevelWarn
 	if wait.Alike(d.failed, err) {
 		level = slog.LevelDebug

@@ -227,9 +227,9 @@ func (l *leader) assemble(ctx context.Context) error {
 			Elected: time.Now(),
 		},
 		keeper: partitions.NewKeeper(conn, l.cfg.Retention, l.cfg.Logger),
-		atRest: l.atRest, rules: l.lease.Rules.Load, uncovered: l.uncovered, waiting: l.waiting,
+		atRest: l.atRest, rules: l.lease.Rules.Load, uncovered: l.uncovered, waiting: l.waiting, obsolete: make(chan struct{}, 1),
 	}
-	l.scheduler = &scheduler{conns: borrower("schedules", nil), upkeep: l.upkeep, waiting: l.waiting, log: l.cfg.Logger}
+	l.scheduler = &scheduler{conns: borrower("schedules", nil), program: l.program, obsolete: l.upkeep.obsolete, waiting: l.waiting, log: l.cfg.Logger}
 	return nil
 }
 

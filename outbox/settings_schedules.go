@@ -50,9 +50,17 @@ func (s *settings) writeEach(ctx context.Context, sql string, schedules []Repeat
 	return err
 }
 
+// obsoleteSchedules returns the names of the schedules that dropSchedules would remove.
+func (p program) obsoleteSchedules(ctx context.Context, conn *pgx.Conn) ([]string, error) {
+	if p.name == fallbackProgram {
+		return nil, nil
+	}
+	return database.Value[[]string](ctx, conn, "look for obsolete schedules", `SELECT ARRAY (`+obsoleteRepeatsSQL+` EXCEPT SELECT unnest($1::text[]))`, p.scheduleNames())
+}
+
 // dropObsoleteSchedules removes the schedules of standbys that have stopped.
 func (s *settings) dropObsoleteSchedules(ctx context.Context) error {
-	obsolete, err := database.Collect[struct{ Name string }](ctx, s.conn, "look for obsolete schedules", obsoleteRepeatsSQL+` LIMIT 1`)
+	obsolete, err := s.obsoleteSchedules(ctx, s.conn)
 	if len(obsolete) == 0 || s.incomplete {
 		return err
 	}
@@ -60,9 +68,13 @@ func (s *settings) dropObsoleteSchedules(ctx context.Context) error {
 }
 
 func (s *settings) dropSchedules(ctx context.Context) error {
+	return s.remove(ctx, "remove the schedules that are no longer configured", dropRepeatsSQL, s.scheduleNames())
+}
+
+func (p program) scheduleNames() []string {
 	names := []string{}
-	for _, r := range s.schedules {
+	for _, r := range p.schedules {
 		names = append(names, r.Name)
 	}
-	return s.remove(ctx, "remove the schedules that are no longer configured", dropRepeatsSQL, names)
+	return names
 }

@@ -40,6 +40,7 @@ type upkeep struct {
 	rules      func() *[]string // returns the rules as of the last renewal of the lease
 	uncovered  chan struct{}    // the BRIN lacks rows
 	waiting    chan<- struct{}  // messages may have got their turn
+	obsolete   chan struct{}    // signalled when the scheduler has skipped obsolete schedules
 	untidy     chan struct{}    // signalled when the keeper has more of a large partition to search
 }
 
@@ -73,6 +74,7 @@ func (u *upkeep) duties() []*duty {
 func (u *upkeep) Run(ctx context.Context) error {
 	whenUncovered := []*duty{{name: "extend the outbox's index", do: u.cover}}
 	whenUntidy := []*duty{{name: "clean up the outbox", do: u.tidy}}
+	whenObsolete := []*duty{{name: "remove the schedules of stopped processes", do: u.settings.dropObsoleteSchedules}}
 	u.untidy = make(chan struct{}, 1)
 	regular := u.duties()
 	wait.Signal(u.uncovered)
@@ -85,6 +87,8 @@ func (u *upkeep) Run(ctx context.Context) error {
 			todo = whenUncovered
 		case <-u.untidy:
 			todo = whenUntidy
+		case <-u.obsolete:
+			todo = whenObsolete
 		case now := <-look:
 			look = time.After(lookEvery)
 			atRest := u.atRest() && u.comparison.Complete

@@ -19,10 +19,11 @@ import (
 	"github.com/jetboxhq/jetbox/internal/job/uuidv7"
 )
 
-// EnqueueDue enqueues all messages whose time has come. A schedule that fails holds up no other.
-func EnqueueDue(ctx context.Context, conn *pgx.Conn, log *slog.Logger) error {
+// EnqueueDue enqueues all messages whose time has come, except those of the schedules in skipped. A schedule that fails does not
+// block the others.
+func EnqueueDue(ctx context.Context, conn *pgx.Conn, log *slog.Logger, skipped []string) error {
 	errs := []error{moveDue(ctx, conn)}
-	due, err := database.Collect[repeat](ctx, conn, "read the schedules that are due", dueRepeatsSQL)
+	due, err := database.Collect[repeat](ctx, conn, "read the schedules that are due", dueRepeatsSQL, skipped)
 	errs = append(errs, err)
 	able := due[:0]
 	for _, r := range due {
@@ -73,7 +74,7 @@ type repeat struct {
 
 const dueRepeatsSQL = `
 SELECT name, cron, time_zone, since, next_at, now() AS now, (SELECT installation::text FROM jetbox.relay_lease) AS installation FROM jetbox.repeat
-WHERE NOT paused AND (next_at <= now() OR next_at IS NULL AND error IS NULL)
+WHERE NOT paused AND (next_at <= now() OR next_at IS NULL AND error IS NULL) AND name <> ALL (coalesce($1::text[], '{}'))
 ORDER BY next_at, name`
 
 // outage is how late the relay may be and still run each time that it has missed. After it, only the last one runs.
