@@ -4,10 +4,10 @@
 -- the database. A row without a URL means that the leader uses an external NATS.
 --
 -- Each process proves that it is connected by holding an advisory lock. The lock's key is a hash of the row that the
--- process writes to jetbox.broker if it becomes the leader (internal/fleet/follow.go).
+-- process writes to jetbox.broker if it becomes the leader (internal/nats/fleet/follow.go).
 --
 -- Each token column is empty unless the current role may use that token. The worker and operator tokens are hashes of
--- the relay's token. The NATS server computes the same hashes (internal/fleet/logins.go).
+-- the relay's token. The NATS server computes the same hashes (internal/nats/fleet/logins.go).
 CREATE OR REPLACE VIEW jetbox.live_broker WITH (security_barrier) AS
 WITH member_lock AS MATERIALIZED (
 	SELECT l.pid, l.objid FROM pg_locks l JOIN pg_database d ON d.oid = l.database

@@ -1,4 +1,4 @@
--- Functions that select and cancel jobs. Package internal/jobfilter defines the filter.
+-- Functions that select and cancel jobs. Package internal/tables/jobfilter defines the filter.
 
 -- has_fields reports whether each field of payload that is named in paths has the corresponding value. Values are compared as text,
 -- and a path separates the names of nested fields with dots.

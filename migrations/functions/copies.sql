@@ -1,4 +1,4 @@
--- A copy of a database, such as a staging environment, must not run the jobs of its original. internal/streams/copies.go explains how
+-- A copy of a database, such as a staging environment, must not run the jobs of its original. internal/nats/streams/copies.go explains how
 -- the daemons find out that their database is a copy.
 
 -- original returns the cluster and database that this database was copied from, or '' if it is not known to be a copy.

@@ -1,4 +1,4 @@
--- Validates cron expressions. Package internal/cron has the same rules in Go.
+-- Validates cron expressions. Package internal/job/cron has the same rules in Go.
 
 -- cron_values returns the values that one field of an expression names, or NULL if the field is invalid.
 CREATE OR REPLACE FUNCTION jetbox.cron_values(field text, lowest int, highest int, names text[]) RETURNS int[]
