@@ -49,8 +49,8 @@ func TestStatus_CallsAWorkerWithoutRoomBusy(t *testing.T) {
 			Streams:  []holdups.Stream{{Name: "JOBS", Consumers: []holdups.Consumer{{Stream: "JOBS", Name: "worker", InHand: 5, Quiet: time.Minute}}}},
 			Activity: []holdups.Activity{{Subject: "jobs.a", Waiting: 5, Running: running}},
 		}
-		r := brokerReport{Stream: "JOBS", Consumer: "worker", InFlight: 5}
-		if r.complete(f); !strings.HasPrefix(r.workers(f.Jobs()), want) {
+		place := consumerPlace{stream: "JOBS", name: "worker"}
+		if r := place.report(t.Context(), f, nil, nil); !strings.HasPrefix(r.workers(f.Jobs()), want) {
 			t.Errorf("with %d running jobs, the workers are %q, want %q", running, r.workers(f.Jobs()), want)
 		}
 	}

@@ -31,8 +31,8 @@ func (f Facts) WaitingFor(c Consumer) (jobs int64) {
 	return min(jobs, c.Waiting)
 }
 
-// withheld counts the reserved jobs of each subject while no relay is publishing. They are then waiting for the relay rather than for a worker.
-func (f Facts) withheld() map[string]int64 {
+// withheldBySubject counts the reserved jobs while no relay is publishing. They are then waiting for the relay rather than for a worker.
+func (f Facts) withheldBySubject() map[string]int64 {
 	jobs := map[string]int64{}
 	if !f.isPublishing() {
 		for _, r := range f.reserved {
@@ -44,11 +44,7 @@ func (f Facts) withheld() map[string]int64 {
 
 // withWithheld adds the reserved jobs to h, which describes why no relay is publishing.
 func (f Facts) withWithheld(h Holdup) Holdup {
-	withheld, jobs := f.withheld(), int64(0)
-	for _, a := range f.Activity {
-		jobs += min(withheld[a.Subject], a.Waiting) // Waiting excludes cancelled jobs
-	}
-	if jobs > 0 {
+	if jobs := f.withheld; jobs > 0 {
 		h.Why, h.Messages = h.Why+" "+waits(jobs, 0, "in Postgres for the relay to refill their queue"), h.Messages+jobs
 	}
 	return h

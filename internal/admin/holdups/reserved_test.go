@@ -57,7 +57,7 @@ func TestFind_BlamesAPausedRelayForTheReservedJobs(t *testing.T) {
 	testenv.Eventually(t, "the worker to finish the published jobs", func() bool {
 		f := l.facts()
 		problems = holdups.Find(f)
-		return f.NATS == "" && f.Jobs().Waiting == 80 && slices.ContainsFunc(f.Consumers(), func(c holdups.Consumer) bool { return c.Asks && c.Waiting+c.InHand == 80 })
+		return f.NATS == "" && f.Jobs().Waiting == 80 && slices.ContainsFunc(f.Consumers(), func(c holdups.Consumer) bool { return c.Requests > 0 && c.Waiting+c.InHand == 80 })
 	})
 	if len(problems) != 1 || problems[0].Check != holdups.RelayPaused || problems[0].Messages != 80 || !strings.Contains(problems[0].Why, "80 jobs are waiting in Postgres") {
 		t.Errorf("the problems are %+v, want only the pause, with 80 jobs", problems)
