@@ -58,9 +58,10 @@ def pack_node(binaries: dict[str, Path], version: str, work: Path, out: Path) ->
     del manifest["devDependencies"], manifest["scripts"]
     for platform, binary in binaries.items():
         system, cpu = PLATFORMS[platform][0].split("-")
-        name, directory = f"@jetboxhq/{system}-{cpu}", work / f"{system}-{cpu}"  # npm refuses unscoped names with win32
+        name = f"@jetboxhq/{system}-{cpu}"  # npm refuses new unscoped names that contain win32
+        directory = work / name
         manifest["optionalDependencies"][name] = version
-        directory.mkdir()
+        directory.mkdir(parents=True)
         shutil.copy(binary, directory / executable(platform))
         (directory / executable(platform)).chmod(0o755)
         own = {"name": name, "description": f"The jetbox binary for {platform}", "os": [system], "cpu": [cpu]}
