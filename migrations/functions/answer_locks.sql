@@ -42,8 +42,14 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.try_lock_answers(ids uuid[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '50ms' AS $$
 BEGIN
-	PERFORM jetbox.yield_to_cancellations(ids), jetbox.lock_answers(ids);
-EXCEPTION WHEN lock_not_available THEN
+	LOOP
+		BEGIN
+			PERFORM jetbox.yield_to_cancellations(ids), jetbox.lock_answers(ids);
+			RETURN;
+		EXCEPTION WHEN lock_not_available THEN
+			EXIT WHEN jetbox.has_open_answer(ids); -- otherwise Postgres has stalled, or the other transaction has just ended
+		END;
+	END LOOP;
 	RAISE EXCEPTION 'another transaction is answering or cancelling one of these messages' USING ERRCODE = 'JB004';
 END $$;
 
@@ -79,33 +85,43 @@ END $$;
 -- overrides the reply. It raises JB005 if Postgres has failed over during a call, because an answer may have been lost together with
 -- the handler's changes.
 CREATE OR REPLACE FUNCTION jetbox.exclude_answers(consumer_name text, ids uuid[], lineages text[]) RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '20ms' AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 DECLARE
 	ignored boolean; -- an assignment does not start the executor, as PERFORM would
 BEGIN
-	ignored := jetbox.yield_to_cancellations(ids) IS NULL;
 	-- start_using_answers waits for this lock. If the lock is unavailable, jetbox.answer has just been called for the first time.
 	ignored := CASE WHEN NOT jetbox.answers_are_used() THEN pg_try_advisory_xact_lock_shared(hashtext('jetbox.answer')) END;
-	IF jetbox.answers_are_used() THEN
-		IF EXISTS (SELECT FROM jetbox.early_results(consumer_name, ids, must_lock => true)) THEN
-			RAISE lock_not_available;
+	IF jetbox.answers_are_used() OR jetbox.any_cancellation_is_open() THEN
+		ignored := jetbox.try_lock_answers(ids) IS NULL;
+		IF EXISTS (SELECT FROM jetbox.early_results(consumer_name, ids, must_lock => false)) THEN
+			RAISE EXCEPTION 'another transaction has answered one of these messages' USING ERRCODE = 'JB004';
 		END IF;
 	END IF;
 	IF array_remove(lineages, NULL) <> '{}' AND NOT pg_is_in_recovery() AND jetbox.lineage() <> ANY (lineages) THEN
 		RAISE EXCEPTION 'Postgres failed over or was restored during a call, and may have lost its answer, so the call is being repeated' USING ERRCODE = 'JB005';
 	END IF;
-EXCEPTION WHEN lock_not_available THEN
-	RAISE EXCEPTION 'another transaction is answering or cancelling one of these messages' USING ERRCODE = 'JB004';
 END $$;
 
--- has_open_answer reports whether an open transaction has answered or is cancelling one of ids.
+-- has_open_answer reports whether an open transaction has answered or is cancelling one of ids. A lock timeout shows that only if the wait
+-- was for a row, in which case the error's context begins with a line that contains the row's position, such as (0,5). Other waits, such as
+-- the wait for a session that is extending the table, say nothing about ids, so the function tries again.
 CREATE OR REPLACE FUNCTION jetbox.has_open_answer(ids uuid[]) RETURNS boolean LANGUAGE plpgsql SET lock_timeout = '1ms' AS $$
+DECLARE
+	context text;
 BEGIN
-	PERFORM jetbox.lock_answers(ids);
-	RAISE SQLSTATE 'JB999'; -- releases the locks
-EXCEPTION
-	WHEN SQLSTATE 'JB999' THEN RETURN false;
-	WHEN lock_not_available THEN RETURN true;
+	LOOP
+		BEGIN
+			PERFORM jetbox.lock_answers(ids);
+			RAISE SQLSTATE 'JB999'; -- releases the locks
+		EXCEPTION
+			WHEN SQLSTATE 'JB999' THEN RETURN false;
+			WHEN lock_not_available THEN GET STACKED DIAGNOSTICS context = PG_EXCEPTION_CONTEXT;
+		END;
+		IF split_part(context, E'\n', 1) ~ '[0-9], ?[0-9]' THEN
+			RETURN true;
+		END IF;
+		PERFORM pg_sleep(0.02);
+	END LOOP;
 END $$;
 
 -- is_being_answered is has_open_answer for one message. A worker checks this before it records the outcome of a call.

@@ -91,10 +91,11 @@ func (p *Processor) commit(ctx context.Context, t *transact.Transaction, single 
 		return nil, fmt.Errorf("%w: %w", verdict.ErrRecord, err)
 	}
 	s.inChain = t.Mode == transact.Alone || single && len(s.done) == 1 && s.done[0].Handler.IsGoTx()
-	p.queueWrites(&b, s, attempts)
-	p.Inbox.ReleaseClaims(&b, t.Finished)
 	defer p.Queue.Committing()() // another batch may begin while this one commits
-	return s, t.Commit(ctx, &b)
+	return s, t.Commit(ctx, &b, func(b *pgx.Batch) {
+		p.queueWrites(b, s, attempts)
+		p.Inbox.ReleaseClaims(b, t.Finished)
+	})
 }
 
 // queueWrites queues the statements that precede the COMMIT. attempts is the result of recordFailures.

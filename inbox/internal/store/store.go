@@ -7,6 +7,7 @@ import (
 	"bytes"
 	"errors"
 	"log/slog"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -121,6 +122,23 @@ const (
 // IsLocked reports whether the outcome of a job could not be recorded because of LimitLockWaitsSQL.
 func IsLocked(err error) bool {
 	return errors.Is(err, verdict.ErrRecord) && database.IsLockTimeout(err) && !verdict.Is[verdict.CommitError](err)
+}
+
+// A transaction that has called handlers sets this savepoint before it records their outcomes, so that it can try again after a stall.
+const (
+	BeforeRecordSQL = `SAVEPOINT jetbox_record`
+	UndoRecordSQL   = `ROLLBACK TO SAVEPOINT jetbox_record`
+)
+
+// rowPosition matches the position of a row, such as (0,5), in the first line of an error's context. Postgres includes it, in every
+// translation, if the statement was waiting for the transaction that had written that row. jetbox.has_open_answer has the same rule.
+var rowPosition = regexp.MustCompile(`^.*\d, ?\d`)
+
+// IsStalled reports whether IsLocked is true although no other transaction was holding one of the jobs' rows. For example, sessions
+// wait for the one that is extending a table, which takes seconds if the disk stalls.
+func IsStalled(err error) bool {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && IsLocked(err) && !rowPosition.MatchString(e.Where)
 }
 
 // Explain converts a constraint violation in the inbox to verdict.ErrSettled or verdict.ErrForgotten.

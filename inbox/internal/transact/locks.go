@@ -109,11 +109,13 @@ func (w *lockWatch) interval() time.Duration {
 }
 
 // blockersSQL reports whether a backend is waiting for a lock, and whether it is part of a deadlock. If $2 is true, it also checks for a
-// running statement. A backend whose state is hidden counts as running one.
+// running statement. A backend whose state is hidden counts as running one. Waiting for a table to be extended does not count as waiting
+// for a lock, because it only means that the disk is slow.
 const blockersSQL = `
 WITH RECURSIVE blocker (pid) AS (
 	SELECT pg_catalog.unnest(pg_catalog.pg_blocking_pids($1)) UNION SELECT pg_catalog.unnest(pg_catalog.pg_blocking_pids(pid)) FROM blocker)
-SELECT EXISTS (TABLE blocker), EXISTS (SELECT FROM blocker WHERE pid = $1),
+SELECT EXISTS (TABLE blocker) AND NOT EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity($1) WHERE wait_event = 'extend'),
+	EXISTS (SELECT FROM blocker WHERE pid = $1),
 	$2 AND NOT EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity($1) WHERE state LIKE 'idle%')`
 
 // check cancels the statement if it is waiting for a lock and is not allowed to wait. If the query or the cancellation fails, the

@@ -285,10 +285,26 @@ func (t *Transaction) Reclaim(ctx context.Context, last *pgx.Batch) error {
 	return database.Exec(ctx, t.Tx, "restore the worker's role", reclaimSQL, role)
 }
 
-// Commit sends the statements in the batch "last" together with the COMMIT, in one round trip.
-func (t *Transaction) Commit(ctx context.Context, last *pgx.Batch) error {
+// Commit sends the batch "last", the statements that record queues, and the COMMIT in one round trip. If Postgres stalls, Commit
+// repeats only the recording, because a rollback would repeat the handlers.
+func (t *Transaction) Commit(ctx context.Context, last *pgx.Batch, record func(*pgx.Batch)) error {
 	ctx, done := t.postgres.Interruptible(ctx)
 	defer done()
+	if t.called {
+		last.Queue(store.BeforeRecordSQL)
+	}
+	for ; ; last = new(pgx.Batch) {
+		record(last)
+		if err := t.tryCommit(ctx, last); !t.called || !store.IsStalled(err) {
+			return err
+		}
+		if err := database.Exec(ctx, t.Tx, "try again after a stall", store.UndoRecordSQL); err != nil {
+			return fmt.Errorf("%w: %w", verdict.ErrRecord, err)
+		}
+	}
+}
+
+func (t *Transaction) tryCommit(ctx context.Context, last *pgx.Batch) error {
 	conn, reusable := t.Tx.Conn(), t.changed != isolation.Session
 	committed := queueCommit(last)
 	if !reusable {
