@@ -50,7 +50,7 @@ var sessionSettings = map[string]string{
 func exclusively(ctx context.Context, db *pgx.ConnConfig, try func(*pgx.Conn) (int, error)) (int, error) {
 	conn, err := database.OpenSession(ctx, db, sessionSettings)
 	if err != nil {
-		return 0, fmt.Errorf("connect to Postgres: %w", err)
+		return 0, fmt.Errorf("%w: %w", database.ErrConnect, err)
 	}
 	defer func() { _ = conn.Close(ctx) }() // every transaction has ended by then
 	if err := database.Exec(ctx, conn, "wait for other migrations", "SELECT pg_advisory_lock("+migratorLock+")"); err != nil {

@@ -129,7 +129,7 @@ func inTheWay(err error) error {
 func reading(ctx context.Context, cfg *pgx.ConnConfig, fn func(*pgx.Conn) error) error {
 	conn, err := database.Open(ctx, cfg)
 	if err != nil {
-		return fmt.Errorf("connect to Postgres: %w", err)
+		return fmt.Errorf("%w: %w", database.ErrConnect, err)
 	}
 	defer func() { _ = conn.Close(ctx) }() // nothing was written, so the error does not matter
 	return fn(conn)

@@ -193,7 +193,7 @@ func Check(ctx context.Context, conn *pgx.Conn) error {
 func fits(have int64) bool { return have/1000 <= Latest()/1000 }
 
 func newer(have int64) error {
-	return fmt.Errorf("%w: the database is at version %d, but this binary supports only versions up to %d: use the newer jetbox that migrated it", ErrVersion, have, Latest())
+	return fmt.Errorf("%w: the database is at version %d, but this binary supports only versions up to %d: %w", ErrVersion, have, Latest(), database.ErrNewerSchema)
 }
 
 // schemaSQL creates the schema and the table of applied versions, which has the layout that goose uses. IF NOT EXISTS

@@ -1,12 +1,14 @@
 package outbox_test
 
 import (
+	"errors"
 	"log/slog"
 	"testing"
 
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/nats/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 	"github.com/jetboxhq/jetbox/outbox/internal/route"
 )
@@ -25,6 +27,9 @@ func TestRelay_IsReadyWithAFullStreamOnlyIfAWorkerIsDrainingIt(t *testing.T) {
 	}
 	testenv.Start(t, r.Run)
 	testenv.Eventually(t, "a report of the full stream", func() bool { return route.IsFull(r.Ready(t.Context())) })
+	if full, ok := errors.AsType[*streams.FullError](r.Ready(t.Context())); !ok || full.Stream != l.stream.Name {
+		t.Errorf("Ready = %v, want a FullError for stream %s", r.Ready(t.Context()), l.stream.Name)
+	}
 	consumer, err := l.js.CreateConsumer(t.Context(), l.stream.Name, jetstream.ConsumerConfig{Durable: "slow"})
 	if err != nil {
 		t.Fatal(err)

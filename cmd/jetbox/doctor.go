@@ -102,12 +102,12 @@ func (c doctorCommand) servers(ctx context.Context, w console, s *settings) (fou
 	if !readable {
 		return found
 	}
-	more, err := c.heldUp(ctx, conn, js, away, s.relay)
+	more, lacksPostgres, err := c.heldUp(ctx, conn, js, away, s.relay)
 	if err != nil {
 		more = append(more, mistake("hold_ups", err, "fix the other findings, then run jetbox doctor again"))
 	}
 	// A relay that cannot connect to Postgres may be configured to run an embedded server, so an unset NATS_URL is not necessarily a mistake.
-	if errors.Is(away, locate.ErrUnset) && slices.ContainsFunc(more, func(f doctor.Finding) bool { return strings.Contains(f.Found, "connect to Postgres") }) {
+	if errors.Is(away, locate.ErrUnset) && lacksPostgres {
 		found = slices.DeleteFunc(found, func(f doctor.Finding) bool { return f.Check == "nats" })
 	}
 	return append(found, slices.DeleteFunc(more, func(f doctor.Finding) bool {
@@ -128,17 +128,18 @@ func unreachableNATS(err error) doctor.Finding {
 	return mistake("nats", err, "check NATS_URL, and that the server is running and accepts this user")
 }
 
-// heldUp finds what keeps messages from going on. If none waits, it is no mistake that no relay runs yet.
-func (c doctorCommand) heldUp(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, away error, relay outbox.RelayConfig) (found []doctor.Finding, err error) {
+// heldUp returns the problems that block or delay jobs, and reports whether one of them is a daemon that cannot connect to Postgres. A
+// missing relay is not a problem while no job is waiting.
+func (c doctorCommand) heldUp(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, away error, relay outbox.RelayConfig) (found []doctor.Finding, lacksPostgres bool, err error) {
 	facts, err := holdups.Read(ctx, conn, js, away, relay.Streams)
 	if err == nil {
 		err = facts.ReadActivity(ctx, conn)
 	}
 	if f, is := doctor.Unseen(conn, "blocked or delayed jobs", err); is {
-		return []doctor.Finding{f}, nil
+		return []doctor.Finding{f}, false, nil
 	}
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	if !relay.VerifyStreams && away == nil {
 		found = changes(ctx, conn, js, relay.Streams)
@@ -152,6 +153,7 @@ func (c doctorCommand) heldUp(ctx context.Context, conn *pgx.Conn, js jetstream.
 		if !idle && !backlog && h.Check != holdups.DeadLetters { // these are not installation errors, and scripts rely on the exit code
 			fix := step(h, upDatabaseFlags{c.databaseFlags, c.DataDir}, consumerFlags{natsFlags: c.natsFlags, Config: c.Config})
 			found = append(found, doctor.Finding{Level: doctor.Warning, Check: h.Check, Found: h.What + " " + h.Why, Fix: fix})
+			lacksPostgres = lacksPostgres || h.LacksPostgres
 		}
 	}
 	repairs, err := operator.ReadRepairs(ctx, conn)
@@ -161,7 +163,7 @@ func (c doctorCommand) heldUp(ctx context.Context, conn *pgx.Conn, js jetstream.
 			Fix: "no action is needed, because inboxes ignore duplicates; unless you ran jetbox replay or changed NATS_URL, find out why NATS lost messages",
 		})
 	}
-	return found, err
+	return found, lacksPostgres, err
 }
 
 // changes says what a relay will do when it starts with this jetbox.yaml, or why it would refuse to start.

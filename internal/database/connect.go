@@ -15,6 +15,12 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
+// ErrConnect is wrapped around the error of a failed attempt to open a connection.
+var ErrConnect = errors.New("connect to Postgres")
+
+// ErrNewerSchema means that a newer release has migrated the database, so that migrating up would not help.
+var ErrNewerSchema = errors.New("use the newer jetbox that migrated it")
+
 // ErrUnreachable means that the server could not be reached in time.
 var ErrUnreachable = errors.New("unreachable")
 
@@ -136,9 +142,9 @@ func Connect(ctx context.Context, cfg *pgx.ConnConfig, patience time.Duration) (
 		case err == nil, errors.Is(err, ErrParameter):
 			return conn, err
 		case answered(err):
-			return nil, fmt.Errorf("connect to Postgres: %w", err)
+			return nil, fmt.Errorf("%w: %w", ErrConnect, err)
 		case time.Now().After(deadline) || !wait.Sleep(ctx, pause):
-			return nil, fmt.Errorf("%w: connect to Postgres: %w", ErrUnreachable, err)
+			return nil, fmt.Errorf("%w: %w: %w", ErrUnreachable, ErrConnect, err)
 		}
 	}
 }

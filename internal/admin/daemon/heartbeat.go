@@ -44,6 +44,9 @@ type Details struct {
 	Ended     bool    `json:"ended,omitempty"`   // the daemon has exited because of Trouble
 	PerSecond float64 `json:"per_second"`        // the rate of published or processed messages since the last heartbeat
 
+	// Kinds is set together with Trouble, except by the daemons of schema 250.
+	Kinds *TroubleKinds `json:"trouble_kinds,omitempty"`
+
 	// Connections is the maximum number of connections to Postgres that the daemon opens. Only one queue of a worker reports it.
 	Connections int `json:"connections,omitempty"`
 	// AsLeader is how many more connections a relay opens while it is the leader.
@@ -83,7 +86,8 @@ func (h Heartbeat) Run(ctx context.Context) error {
 	for alive := true; alive; {
 		limited, cancel := context.WithTimeout(pool.Background(ctx), beatEvery)
 		details := h.Details()
-		details.Trouble, details.NotStored = h.trouble(), h.notStored(limited, true)
+		details.setTrouble(h.trouble())
+		details.NotStored = h.notStored(limited, true)
 		connected, err := h.exec(limited, beatSQL, h.Name, h.Kind, h.Host, h.Version, details)
 		written = written || connected
 		cancel()
@@ -91,7 +95,7 @@ func (h Heartbeat) Run(ctx context.Context) error {
 			alive = wait.Sleep(ctx, beatAgain)
 			continue
 		}
-		for next := time.Now().Add(beatEvery); alive && time.Now().Before(next) && h.trouble() == ""; {
+		for next := time.Now().Add(beatEvery); alive && time.Now().Before(next) && h.trouble() == nil; {
 			if alive = wait.Sleep(ctx, checkEvery); alive && !slices.Equal(h.notStored(ctx, false), details.NotStored) {
 				break
 			}
@@ -105,7 +109,8 @@ func (h Heartbeat) Run(ctx context.Context) error {
 	defer cancel()
 	if isFailure {
 		details := h.Details()
-		details.Trouble, details.Ended = failed.Error(), true
+		details.setTrouble(failed)
+		details.Ended = true
 		_, _ = h.exec(ctx, beatSQL, h.Name, h.Kind, h.Host, h.Version, details) // exec logs the error
 	} else {
 		_, _ = h.exec(ctx, endSQL, h.Name)
@@ -113,14 +118,11 @@ func (h Heartbeat) Run(ctx context.Context) error {
 	return nil
 }
 
-func (h Heartbeat) trouble() string {
+func (h Heartbeat) trouble() error {
 	if h.Trouble == nil {
-		return ""
+		return nil
 	}
-	if err := h.Trouble(); err != nil {
-		return err.Error()
-	}
-	return ""
+	return h.Trouble()
 }
 
 // notStored returns the declarations that Postgres has lacked for too long. Unless "always" is true, it queries Postgres only if

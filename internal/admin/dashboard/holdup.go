@@ -98,8 +98,8 @@ func (h holdup) Redrives() string {
 		return "dead-letters/redrive?" + h.letters()
 	case h.Check != holdups.HeldKey:
 		return ""
-	case strings.HasPrefix(h.What, "A "):
-		return "dead-letters/redrive?id=" + anID.FindString(h.Command)
+	case h.Letter != "":
+		return "dead-letters/redrive?id=" + h.Letter
 	}
 	return "dead-letters/redrive?subject=" + url.QueryEscape(h.Subject)
 }

@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -122,7 +122,7 @@ func Schema(conn *pgx.Conn, err error) Finding {
 	switch {
 	case database.IsForbidden(err):
 		f.Fix = letOperate(conn)
-	case strings.Contains(err.Error(), "use the newer jetbox"): // the schema is too new, so migrating up would not help
+	case errors.Is(err, database.ErrNewerSchema):
 		f.Fix = "upgrade this binary and every daemon to the jetbox release that migrated the database, or to a newer release"
 	}
 	return f

@@ -35,6 +35,9 @@ type Holdup struct {
 	MessageKey string `json:"key,omitempty"`     // the paused key, if a subject is paused for only one key
 	Error      string `json:"error,omitempty"`   // the messages' common error, as a filter for jetbox retry and jetbox dead redrive
 	Example    string `json:"example,omitempty"` // the ID of one affected message
+
+	Letter        string `json:"-"` // the ID of the dead letter that blocks a key, if only one key is blocked
+	LacksPostgres bool   `json:"-"` // the problem includes a daemon's report that it cannot connect to Postgres
 }
 
 // The values of Holdup.Check.
@@ -172,6 +175,7 @@ func (f Facts) readOnly() Holdup {
 // withReport adds the error that d has reported, if any, to h. It replaces the advice, because a new process would have the same problem.
 func withReport(h Holdup, d daemon.Alive) Holdup {
 	if d.Details.Trouble != "" {
+		h.LacksPostgres = d.Details.LacksPostgres()
 		h.Why += choose(d.Details.Ended, " The last "+d.Kind+" exited "+words.Ago(d.Silent), " A "+d.Kind+" is running, but reports an error") + ": " + strings.ReplaceAll(d.Details.Trouble, "\n", "; ") + "."
 		h.Next, h.Command = choose(d.Details.Ended, "Fix the error, and restart the "+d.Kind, "Fix the error. The "+d.Kind+" then recovers automatically, but needs a restart if you change its settings"), ""
 	}
@@ -196,7 +200,7 @@ func (f Facts) hasNeverRun() bool {
 
 // relayLacksPostgres reports whether Postgres is refusing connections from the leader, or from another relay if there is no leader.
 func (f Facts) relayLacksPostgres() bool {
-	return strings.Contains(f.lastRelay().Details.Trouble, "connect to Postgres")
+	return f.lastRelay().Details.LacksPostgres()
 }
 
 // until describes the remaining duration of a pause. It returns "" for an indefinite pause.

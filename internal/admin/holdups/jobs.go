@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -113,7 +114,7 @@ func (f Facts) describe(s subject) string {
 
 // timeoutAdvice names the relevant settings if err is the worker's error for a handler that has timed out.
 func timeoutAdvice(err string) string {
-	return choose(strings.Contains(err, "handler timeout"), " Lower the queue's calls setting if its calls overload a service, or raise the handler's timeout.", "")
+	return choose(strings.Contains(err, deadletter.ErrTimeout.Error()), " Lower the queue's calls setting if its calls overload a service, or raise the handler's timeout.", "")
 }
 
 func (f Facts) noStream(s subject) Holdup {

@@ -92,13 +92,18 @@ func (s Status) publishing(f holdups.Facts) Next {
 	return Next{For: "the relay"}
 }
 
-// These are the values that jetbox.waits_for returns if the message is not blocked by another message.
+// These are the values of the column waits_for of jetbox.job_status that identify a kind of wait. Released programs also compare them, so
+// they must not change.
 const (
-	itsTime   = "its time"
-	itsTurn   = "its turn"
-	itsAnswer = "its answer"
-	itsRecord = "a worker to record its answer"
+	itsTime    = "its time"
+	itsTurn    = "its turn"
+	itsAnswer  = "its answer"
+	itsRecord  = "a worker to record its answer"
+	itsHandler = "a worker, because there is no handler for subject " // followed by the subject
 )
+
+// LacksHandler reports whether the message is waiting because no worker has a handler for its subject.
+func (s Status) LacksHandler() bool { return strings.HasPrefix(value(s.WaitsFor), itsHandler) }
 
 // answersLater reports whether the handler has returned and the message is awaiting an external answer.
 func (s Status) answersLater() bool { return value(s.WaitsFor) == itsAnswer }

@@ -55,7 +55,7 @@ func (c Config) connect(ctx context.Context) (*pgx.Conn, error) {
 	cfg.RuntimeParams["application_name"] = "jetbox member query"
 	conn, err := database.OpenSession(ctx, cfg, nil)
 	if err != nil {
-		return nil, fmt.Errorf("connect to Postgres: %w", err)
+		return nil, fmt.Errorf("%w: %w", database.ErrConnect, err)
 	}
 	return conn, nil
 }

@@ -12,9 +12,6 @@ import (
 	"github.com/jetboxhq/jetbox/internal/tables/inspect"
 )
 
-// Replayed is the value of the column "reason" in the ledger row that starts an operator's replay.
-const Replayed = "an operator asked for a replay"
-
 // ReplayFrom specifies where a replay starts. Exactly one field must be set.
 type ReplayFrom struct {
 	Since  time.Time // replay the batches that were recorded at or after this time

@@ -11,8 +11,16 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// DeclaredAnew is the value of the column "reason" in a ledger row that records a change to the streams' subjects.
-const DeclaredAnew = "the declared streams have changed"
+// These values of the ledger's column "reason" identify a kind of row. Relays of earlier releases also write and compare them, so they
+// must not change.
+const (
+	// DeclaredAnew records a change to the streams' subjects.
+	DeclaredAnew = "the declared streams have changed"
+	// MovedHere records that the stream was previously on another relay's embedded server.
+	MovedHere = "another process has taken the lead"
+	// Replayed starts an operator's replay.
+	Replayed = "an operator asked for a replay"
+)
 
 // Newest is a rewind target that keeps the current position and only starts a new generation.
 const Newest = -1

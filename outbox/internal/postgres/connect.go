@@ -34,7 +34,7 @@ func Connect(ctx context.Context, db *pgx.ConnConfig, role string, settings map[
 	maps.Copy(all, settings)
 	conn, err := database.OpenSession(ctx, cfg, all)
 	if err != nil {
-		return nil, fmt.Errorf("connect to Postgres: %w", err)
+		return nil, fmt.Errorf("%w: %w", database.ErrConnect, err)
 	}
 	return conn, nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/nats/streams"
+	"github.com/jetboxhq/jetbox/internal/tables/control"
 	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
 	"github.com/jetboxhq/jetbox/outbox/internal/metrics"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
@@ -62,7 +63,7 @@ func (l Losses) Check(ctx context.Context, db database.DB, name string, generati
 		target, err = intact(ctx, db, info, has)
 	}
 	if embedded && recreated {
-		reason = movedHere
+		reason = control.MovedHere
 	} else {
 		l.Log.LogAttrs(ctx, slog.LevelError, "stream has lost acknowledged messages, so they are being republished",
 			slog.String("stream", name), slog.Int64("recorded_seq", newest.Last), slog.Uint64("has_seq", has.LastSeq), slog.Bool("recreated", recreated))
@@ -78,10 +79,6 @@ func (l Losses) Check(ctx context.Context, db database.DB, name string, generati
 	}
 	return errors.Join(ledger.GoBack(ctx, db, name, target, reason, has), ledger.ErrRewound)
 }
-
-// movedHere is the reason in a ledger row that was written because the stream was previously on another relay's
-// embedded server. jetbox status recognizes this text, and does not list such rows as repairs.
-const movedHere = "another process has taken the lead"
 
 // intactSQL finds the newest batch that has lost no messages: either the stream still holds it, or all of its messages
 // had been acknowledged. A stream that was recreated from the old stream's configuration inherits the old stream's ID,

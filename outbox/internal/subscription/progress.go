@@ -22,6 +22,7 @@ import (
 const stallAfter = 10 * time.Second
 
 // Stalled is the prefix of the problem that is recorded when a subscription makes no progress but has no persistent error.
+// Earlier releases also write and compare it, so it must not change.
 const Stalled = "stalled: no progress for at least 10 seconds"
 
 // Runner runs a subscription, restarts it after errors, and measures its progress independently of these errors.
