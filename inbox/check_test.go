@@ -20,7 +20,7 @@ func TestOwnTransaction_StartsNoDuplicateOrPausedJobWhileChecksAreShared(t *test
 	e := newEnv(t)
 	var pauseAfterCheck atomic.Bool
 	trace := func(ctx context.Context, _ tracelog.LogLevel, event string, data map[string]any) {
-		if sql, _ := data["sql"].(string); event == "BatchQuery" && strings.Contains(sql, "load_messages") && pauseAfterCheck.Swap(false) {
+		if sql, _ := data["sql"].(string); event == "BatchQuery" && strings.Contains(sql, "start_facts") && pauseAfterCheck.Swap(false) {
 			if _, err := e.db.Exec(ctx, `SELECT jetbox.set_subject_pause('>', '', '', '.', '1 hour', 'test')`); err != nil {
 				t.Error(err)
 			}

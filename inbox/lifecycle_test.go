@@ -278,7 +278,7 @@ func TestRun_EndsWhenTheDatabaseLacksWhatItNeeds(t *testing.T) {
 	}
 	t.Cleanup(empty.Close)
 	older := testenv.Database(t)
-	if _, err := older.Exec(t.Context(), `DROP FUNCTION jetbox.load_messages`); err != nil {
+	if _, err := older.Exec(t.Context(), `DROP FUNCTION jetbox.start_facts`); err != nil {
 		t.Fatal(err)
 	}
 	cases := map[string]struct {

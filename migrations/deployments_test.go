@@ -31,7 +31,7 @@ func TestPauseQueue_OnAnEventStreamAppliesOnlyToItsConsumer(t *testing.T) {
 		INSERT INTO jetbox.worker_handlers (worker, stream, consumer, subjects, handled) SELECT gen_random_uuid(), 'ORDERS', c, '', '{orders.>}' FROM unnest('{billing,mail}'::text[]) c;
 		SELECT jetbox.pause_queue('ORDERS', 'mail', now() + interval '1 hour', 'ada')`)
 	const pausedSQL = `SELECT concat_ws(' ', jetbox.queue_paused_until('ORDERS', $1) IS NOT NULL, (jetbox.parking('orders.placed', '', $1)).reason,
-		(SELECT pattern FROM jetbox.load_messages($1, '{}', '{}', '{}', '0', '', NULL) WHERE kind = 'pause'))`
+		(SELECT pause_pattern FROM jetbox.start_facts($1, '{}') WHERE NOT pause_is_cancellation))`
 	for consumer, want := range map[string]string{"mail": "t pause orders.>", "billing": "f"} {
 		if got := testenv.Value[string](t, db, pausedSQL, consumer); got != want {
 			t.Errorf("consumer %s: got %q, want %q", consumer, got, want)

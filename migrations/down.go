@@ -32,7 +32,7 @@ BEGIN
 	LOOP
 		EXECUTE statement;
 	END LOOP;
-	DROP TYPE IF EXISTS jetbox.message;
+	DROP TYPE IF EXISTS jetbox.message, jetbox.start_fact;
 	DROP DOMAIN IF EXISTS jetbox.other_text;
 	DROP SCHEMA jetbox;
 	FOREACH role IN ARRAY '{jetbox_producer,jetbox_relay,jetbox_worker,jetbox_consumer,jetbox_api,jetbox_operator}'::text[] LOOP

@@ -22,7 +22,7 @@ func TestInbox_ProcessesAnIDOnceIfItsPartitionHasNeverExisted(t *testing.T) {
 	db := youngDatabase(t)
 	for _, age := range []string{"50 years", "40 days", "-40 days", "-5000 years"} {
 		id := ask[uuid.UUID](t, db, `SELECT jetbox.enqueue('jobs.a', '1', message_id => jetbox.uuidv7_at(now() - $1::text::interval))`, age)
-		if n := count(t, db, `SELECT FROM jetbox.load_messages('worker', ARRAY[$1::uuid], NULL, '{}', '1 minute', '', NULL) WHERE kind = 'forgotten'`, id); n != 0 {
+		if n := count(t, db, `SELECT FROM jetbox.start_facts('worker', ARRAY[$1::uuid]) WHERE is_forgotten`, id); n != 0 {
 			t.Errorf("a worker refuses an ID with an age of %s", age)
 		}
 		if first, second := ask[bool](t, db, claimSQL, id, "worker"), ask[bool](t, db, claimSQL, id, "worker"); !first || second {

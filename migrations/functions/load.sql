@@ -1,71 +1,233 @@
--- load_messages returns everything that a worker checks before it starts the messages in ids, in one statement. The result contains the
--- rows of inbox_state, and the rows of start_check, whose id is NULL. For the messages in early, which may have been delivered too
--- early, it adds these kinds of row:
+-- The check before a job starts. inbox/internal/store/start.go decides from these facts whether the job may start.
+
+-- start_facts returns everything that a worker checks before it starts the messages in ids, in one statement. A new message has no row.
+-- Other messages have a row from each query that finds something, and the worker merges these rows. Pauses, rules and the lineage apply
+-- to all messages, so their rows have no id.
 --
---   running    a worker is running the message
---   delayed    its next attempt is not due, and is at most long_delay away, so the message waits in NATS
---   later      its next attempt is more than long_delay away; failing_for is the remaining time
---   postponed  its next attempt is not due, and the message is waiting in Postgres
+--   early      the messages that may have been delivered too early
+--   claims     the messages whose external call needs a claim, with the stream sequence of each in copies (see claim_retries)
+--   for_calls  true if external calls are about to start
 --
--- A row of the kind forgotten means that the inbox cannot tell whether the message has been processed. A row of the kind cancelling means
--- that an open transaction has cancelled the message. The arguments "days", "unfinished" and "cause" are ignored.
+-- The order of the queries matters, because each has its own snapshot. Whatever a transaction in progress could still change is read
+-- before the place where it will record its result. In the opposite order, a commit between the two queries would hide it from both.
 --
--- An attempt whose failure is recorded has ended, even if it is still listed as running. An attempt that was only recorded in advance
--- has not ended. A worker records a call's outcome before it stops listing the call,
--- so the running calls are read first. In the opposite order, both could be missed.
---
--- Most messages are new, so the function first checks, in a single statement, which of its queries might return rows.
+-- This function runs for every job, and starting a query costs more than running it. Most messages are new, so the function checks in a
+-- single statement which of its queries might return rows, and skips the others.
 --
 -- The function has its own settings, so that the worker need not change those of its transaction.
-CREATE OR REPLACE FUNCTION jetbox.load_messages(consumer_name text, ids uuid[], days date[], early uuid[], long_delay interval, unfinished text, cause uuid)
-RETURNS TABLE (id uuid, kind text, attempt int, error text, cursor text, failing_for interval, failure_span interval, pattern text, key text, version bigint, work_queues text[])
+CREATE OR REPLACE FUNCTION jetbox.start_facts(consumer_name text, ids uuid[],
+	early uuid[] DEFAULT '{}', claims uuid[] DEFAULT '{}', copies bigint[] DEFAULT '{}', for_calls boolean DEFAULT false)
+RETURNS SETOF jetbox.start_fact
 LANGUAGE plpgsql SET row_security = off SET lock_timeout = 0 SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan
 SET max_parallel_workers_per_gather = 0 AS $$ -- with enable_seqscan off, the scans of start_check look expensive enough for parallel workers
 DECLARE
+	days CONSTANT date[] := jetbox.inbox_days(ids);
 	exist record;
+	subject record;
+	fact jetbox.start_fact; -- cleared after each row, so that a row has only the columns of its own query
 BEGIN
-	IF jetbox.any_cancellation_is_open() THEN -- this comes first, so that a cancellation that commits in the meantime is found in the inbox
-		RETURN QUERY SELECT k.id, 'cancelling', 0, '', '', interval '0', interval '0', '', '', 0::bigint, NULL::text[] FROM jetbox.open_cancellations(ids) AS k (id);
+	-- Another copy of the message is starting the same call, or an open transaction has answered the message.
+	IF claims <> '{}' THEN
+		FOR fact.id, fact.is_claimed IN
+			SELECT jetbox.open_answers(claims), true UNION ALL SELECT jetbox.claim_retries(consumer_name, claims, copies), true
+		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
 	END IF;
-	days := jetbox.inbox_days(ids);
-	SELECT f.ended <> '{}' OR f.attempts OR f.answers OR f.cursors OR f.other_consumers
-			OR EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = ANY (early)) AS history,
-		EXISTS (SELECT FROM jetbox.subject) OR EXISTS (SELECT FROM jetbox.subject_pause p WHERE p.until > clock_timestamp()) AS checks
+
+	-- An open transaction has cancelled the message. This comes before the inbox, where a cancellation is found once it has committed.
+	IF jetbox.any_cancellation_is_open() THEN
+		FOR fact.id, fact.cancellation_is_open IN SELECT jetbox.open_cancellations(ids), true
+		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
+	END IF;
+
+	-- Find out which of the remaining queries might return rows.
+	SELECT f.ended <> '{}' OR f.attempts OR f.answers OR f.cursors OR EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = ANY (early)) AS history,
+		f.other_consumers,
+		EXISTS (SELECT FROM jetbox.subject) OR EXISTS (SELECT FROM jetbox.subject_pause p WHERE p.until > clock_timestamp()) AS pauses_or_rules
 	INTO exist FROM jetbox.inbox_facts(consumer_name, ids, days) f;
+
 	IF exist.history AND early <> '{}' THEN
-		RETURN QUERY SELECT e.id, e.kind, 0, '', '', e.remaining, interval '0', '', '', 0::bigint, NULL::text[]
-		FROM jetbox.early_messages(consumer_name, early, long_delay, unfinished) e;
+		-- A worker is running the message. An attempt whose failure is recorded has ended, even if it is still listed as running. An
+		-- attempt that was only recorded in advance has not ended. A worker records a call's outcome before it stops listing the call,
+		-- so the running calls are read before the attempts and the inbox.
+		FOR fact.id, fact.is_running IN
+			SELECT r.message_id, true FROM jetbox.running r
+			WHERE r.message_id = ANY (early) AND jetbox.shares_history(consumer_name, r.consumer) AND r.worker <> '' AND r.expires_at > clock_timestamp()
+				AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f
+					WHERE f.message_id = r.message_id AND f.consumer = r.consumer AND f.attempt >= r.attempt AND f.kind NOT IN ('suspected', 'crashed') OFFSET 0)
+		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
+
+		-- The next attempt is not due. A failure, a deferral and a snooze each have their own delay. is_postponed means that the message
+		-- is waiting in Postgres.
+		FOR fact.id, fact.retries_due_in, fact.is_postponed IN
+			SELECT f.message_id, array_agg(f.retry_at - clock_timestamp() ORDER BY f.consumer, f.attempt), jetbox.is_postponed(f.message_id)
+				OR EXISTS (SELECT FROM jetbox.postponed p WHERE (p.message_id, p.consumer) = (f.message_id, consumer_name) OFFSET 0)
+			FROM jetbox.failed_attempt f WHERE f.message_id = ANY (early) AND jetbox.shares_history(consumer_name, f.consumer) AND f.retry_at > clock_timestamp()
+			GROUP BY f.message_id
+		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
 	END IF;
+
 	IF exist.history THEN
-		RETURN QUERY SELECT s.*, '', '', 0::bigint, NULL::text[] FROM jetbox.inbox_state(consumer_name, ids, days) s;
+		RETURN QUERY SELECT * FROM jetbox.recorded_facts(consumer_name, ids);
 	END IF;
-	-- The days around today always have a partition. This check comes after inbox_state, because a record may expire in between.
+
+	-- Another consumer of the work queue may be running the message.
+	IF exist.other_consumers AND cardinality(jetbox.same_queue(consumer_name)) > 1 THEN
+		FOR fact.id, fact.is_shared IN SELECT s.id, true FROM jetbox.shared(consumer_name, ids) AS s (id)
+		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
+	END IF;
+
+	-- The inbox cannot tell whether the message has been processed. This comes after recorded_facts, because a record may expire in
+	-- between. The days around today always have a partition.
 	IF days[1] = '-infinity' THEN
-		RETURN QUERY SELECT k.id, 'forgotten', 0, '', '', interval '0', interval '0', '', '', 0::bigint, NULL::text[]
-		FROM unnest(ids) AS k (id) WHERE CASE WHEN jetbox.id_day(k.id) IN ('-infinity', current_date - 1, current_date, current_date + 1) THEN false
-			ELSE NOT jetbox.inbox_covers(jetbox.look_up_day(k.id)) END;
+		FOR fact.id, fact.is_forgotten IN
+			SELECT k.id, true FROM unnest(ids) AS k (id)
+			WHERE CASE WHEN jetbox.id_day(k.id) IN ('-infinity', current_date - 1, current_date, current_date + 1) THEN false
+				ELSE NOT jetbox.inbox_covers(jetbox.look_up_day(k.id)) END
+		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
 	END IF;
-	IF exist.checks THEN
-		RETURN QUERY SELECT NULL::uuid, c.kind, 0, '', '', interval '0', interval '0', c.pattern, c.key, c.version, c.work_queues
-		FROM jetbox.start_check c WHERE coalesce(c.only_for, consumer_name) = consumer_name ORDER BY c.precedence;
+
+	-- The paused subjects, and the rules in the order of their precedence. rules.sql explains the columns of start_check.
+	IF exist.pauses_or_rules THEN
+		FOR subject IN SELECT * FROM jetbox.start_check c WHERE coalesce(c.only_for, consumer_name) = consumer_name ORDER BY c.precedence LOOP
+			IF subject.kind = 'rule' THEN
+				fact.rule_pattern := subject.pattern;
+				fact.rule_version := subject.version;
+				fact.work_queues := subject.work_queues;
+			ELSE
+				fact.pause_pattern := subject.pattern;
+				fact.pause_key := subject.key;
+				fact.pause_is_cancellation := subject.kind = 'cancellation';
+			END IF;
+			RETURN NEXT fact; fact := NULL;
+		END LOOP;
+	END IF;
+
+	IF for_calls THEN
+		fact.lineage := jetbox.answer_lineage();
+		IF fact.lineage IS NOT NULL THEN
+			RETURN NEXT fact;
+		END IF;
 	END IF;
 END $$;
 
--- early_messages is the part of load_messages for the messages that may have been delivered too early.
-DROP FUNCTION IF EXISTS jetbox.early_messages(text, uuid[], interval, text);
-CREATE FUNCTION jetbox.early_messages(consumer_name text, ids uuid[], long_delay interval, unfinished text) RETURNS TABLE (id uuid, kind text, remaining interval)
-LANGUAGE plpgsql STABLE SET enable_seqscan = off AS $$
+-- recorded_facts is the part of start_facts that reads how the messages have ended, and what their earlier attempts have left behind. On a
+-- work queue, these facts belong to the message, whichever consumer has recorded them. The function is STABLE, so all of its queries
+-- use one snapshot. Each query is skipped unless inbox_facts shows that it might return rows in that snapshot.
+--
+-- OFFSET 0 and LIMIT 1 force one index lookup per ID. Otherwise Postgres might scan a partition
+-- that was empty when it was analyzed. The plans are made once per session, because planning takes ten times as long as running them.
+CREATE OR REPLACE FUNCTION jetbox.recorded_facts(consumer_name text, ids uuid[]) RETURNS SETOF jetbox.start_fact
+LANGUAGE plpgsql STABLE SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+	days CONSTANT date[] := jetbox.inbox_days(ids);
+	names text[] := ARRAY[consumer_name];
+	ended uuid[];
+	exist record;
+	fact jetbox.start_fact;
 BEGIN
-	RETURN QUERY SELECT r.message_id, 'running', interval '0' FROM jetbox.running r
-	WHERE r.message_id = ANY (ids) AND jetbox.shares_history(consumer_name, r.consumer) AND r.worker <> '' AND r.expires_at > clock_timestamp()
-		AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f
-			WHERE f.message_id = r.message_id AND f.consumer = r.consumer AND f.attempt >= r.attempt AND f.kind NOT IN ('suspected', 'crashed') OFFSET 0)
-	UNION ALL
-	SELECT f.message_id, CASE
-		WHEN jetbox.is_postponed(f.message_id) OR EXISTS (SELECT FROM jetbox.postponed p WHERE (p.message_id, p.consumer) = (f.message_id, consumer_name) OFFSET 0) THEN 'postponed'
-		WHEN f.retry_at <= clock_timestamp() + long_delay THEN 'delayed' ELSE 'later' END, f.retry_at - clock_timestamp()
-	FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids) AND jetbox.shares_history(consumer_name, f.consumer) AND f.retry_at > clock_timestamp();
+	SELECT * INTO exist FROM jetbox.inbox_facts(consumer_name, ids, days);
+	IF exist.other_consumers THEN
+		names := jetbox.same_queue(consumer_name);
+	END IF;
+
+	IF exist.ended <> '{}' THEN
+		ended := ARRAY (SELECT DISTINCT unnest(exist.ended));
+		-- The message is finished, or is a dead letter.
+		FOR fact.id, fact.is_done, fact.is_dead IN
+			SELECT e.id, e.ended_as <> 'dead', e.ended_as = 'dead' FROM jetbox.how_ended(ended, ARRAY[consumer_name], NULL) e
+		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
+
+		-- The relay has made the message a dead letter, because it was too old for the inbox.
+		FOR fact.id, fact.is_dead IN
+			SELECT k.id, true FROM unnest(ended) AS k (id)
+			WHERE CASE WHEN EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = k.id AND d.consumer = '$relay' OFFSET 0)
+				THEN NOT jetbox.inbox_covers(jetbox.inbox_day(k.id)) END
+		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
+	END IF;
+
+	IF exist.attempts THEN
+		-- The latest attempt that has failed or was deferred. failing_for is the time since the first failure or deferral after the latest
+		-- snooze, and failure_span the time from then to the latest failure.
+		FOR fact.id, fact.last_kind, fact.last_attempt, fact.last_error, fact.failing_for, fact.failure_span IN
+			SELECT k.id, last.kind, last.attempt, last.error, coalesce(clock_timestamp() - first.at, '0'),
+				CASE WHEN last.kind IN ('deferred', 'blocked') THEN '0' ELSE greatest(last.failed_at - first.at, '0') END
+			FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
+				SELECT f.attempt, f.kind, f.error, f.failed_at FROM jetbox.failed_attempt f
+				WHERE f.message_id = k.id AND f.consumer = ANY (names) AND f.kind <> 'snoozed' ORDER BY f.attempt DESC, f.failed_at DESC LIMIT 1) AS last
+			CROSS JOIN LATERAL ( -- a deferral may have come before or after the first failure
+				SELECT min(coalesce(f.deferred_since, f.failed_at)) AS at FROM jetbox.failed_attempt f WHERE f.message_id = k.id AND f.consumer = ANY (names)
+					AND f.failed_at > ALL (SELECT s.failed_at FROM jetbox.failed_attempt s WHERE s.message_id = k.id AND s.consumer = ANY (names) AND s.kind = 'snoozed')) AS first
+		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
+
+		-- crashes is the number of crashes that have counted as attempts, and scheduled_after the latest attempt after which a retry was
+		-- scheduled. retried_ago is the age of a request for an immediate retry, unless the message has failed since then.
+		FOR fact.id, fact.crashes, fact.was_snoozed, fact.scheduled_after, fact.retried_ago IN
+			SELECT f.message_id, count(*) FILTER (WHERE f.kind = 'crashed')::int, bool_or(f.kind = 'snoozed'), max(f.attempt) FILTER (WHERE f.retry_at >= f.failed_at),
+				CASE WHEN max(f.retried_at) > max(f.failed_at) THEN clock_timestamp() - max(f.retried_at) END
+			FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids) AND f.consumer = ANY (names) GROUP BY f.message_id
+		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
+
+		-- The message has been deferred since its last failed attempt.
+		FOR fact.id, fact.deferred_ago, fact.deferral_error IN
+			SELECT k.id, clock_timestamp() - last.failed_at, last.error FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
+				SELECT f.kind, f.error, f.failed_at FROM jetbox.failed_attempt f
+				WHERE f.message_id = k.id AND f.consumer = ANY (names) ORDER BY f.failed_at DESC LIMIT 1) AS last
+			WHERE last.kind IN ('deferred', 'blocked')
+		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
+	END IF;
+
+	-- The message is waiting for an external answer, or its answer has arrived before the handler finished. That answer is either a
+	-- success (is_answered) or a failure (answer_error). If the failure must not be retried, final_error is set too.
+	IF exist.answers THEN
+		FOR fact.id, fact.awaits_answer, fact.is_answered, fact.answer_error, fact.final_error IN
+			SELECT a.id, nullif(a.state = 'awaited', false), nullif(a.state = 'answered' AND a.error = '', false),
+				CASE a.state WHEN 'answered' THEN nullif(a.error, '') END, CASE a.state WHEN 'final' THEN a.error END
+			FROM jetbox.known_answers(consumer_name, ids) a
+		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
+	END IF;
+
+	IF exist.cursors THEN
+		-- An earlier attempt has saved a cursor.
+		FOR fact.id, fact.cursor IN
+			SELECT k.id, c.cursor FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
+				SELECT * FROM jetbox.kept_cursor c WHERE c.message_id = k.id AND c.consumer = ANY (names) ORDER BY c.kept_at DESC LIMIT 1) c
+		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
+
+		-- An operator has corrected the payload.
+		FOR fact.id, fact.corrected_body, fact.corrected_content_type IN
+			SELECT c.message_id, c.body, c.content_type FROM jetbox.correction c WHERE c.message_id = ANY (ids)
+		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
+	END IF;
 END $$;
+
+-- inbox_days returns the lowest and the highest partition key under which one of ids might be recorded. It uses a loop, because a query
+-- would cost more than the whole function does for a few IDs.
+CREATE OR REPLACE FUNCTION jetbox.inbox_days(ids uuid[]) RETURNS date[] LANGUAGE plpgsql STABLE STRICT AS $$
+DECLARE
+	id uuid;
+	day date;
+	low date;
+	high date;
+BEGIN
+	FOREACH id IN ARRAY ids LOOP
+		day := jetbox.id_day(id);
+		low := least(low, day);
+		high := greatest(high, day);
+	END LOOP;
+	RETURN ARRAY[CASE WHEN low < current_date - 1 OR high > current_date + 1 THEN '-infinity' ELSE low END, high]; -- such an ID may be pinned
+END $$;
+
+-- inbox_facts is a cheap check of which queries of recorded_facts might return rows. Postgres inlines it into the caller's statement.
+-- If days is a variable that holds inbox_days(ids), Postgres does not open the other partitions. NULL means all partitions.
+CREATE OR REPLACE FUNCTION jetbox.inbox_facts(consumer_name text, ids uuid[], days date[])
+RETURNS TABLE (ended uuid[], attempts boolean, answers boolean, cursors boolean, other_consumers boolean) LANGUAGE sql STABLE AS $$
+	SELECT ARRAY (SELECT i.message_id FROM jetbox.inbox i WHERE i.message_id = ANY (ids) AND i.day BETWEEN coalesce(days[1], '-infinity') AND coalesce(days[2], 'infinity')
+			UNION ALL SELECT d.message_id FROM jetbox.dead_letter d WHERE d.message_id = ANY (ids)) AS ended,
+		EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids)) AS attempts,
+		EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = ANY (ids)) AS answers,
+		EXISTS (SELECT FROM jetbox.kept_cursor c WHERE c.message_id = ANY (ids)) OR EXISTS (SELECT FROM jetbox.correction c WHERE c.message_id = ANY (ids)) AS cursors,
+		EXISTS (SELECT FROM jetbox.consumer c WHERE c.name <> consumer_name) AS other_consumers
+$$;
 
 -- claim_retries reserves the next call of each failed message in ids for one copy of that message, and returns the messages that another
 -- copy has reserved. A retry by an operator publishes a second copy, and both copies may then reach different workers at the same time.
@@ -110,4 +272,6 @@ BEGIN
 END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.claim_retries(text, uuid[], bigint[]), jetbox.retry_requests(uuid[], text[], text[]), jetbox.earlier_turns(uuid[], bigint[]) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.claim_retries(text, uuid[], bigint[]), jetbox.retry_requests(uuid[], text[], text[]), jetbox.earlier_turns(uuid[], bigint[]), jetbox.load_messages(text, uuid[], date[], uuid[], interval, text, uuid), jetbox.early_messages(text, uuid[], interval, text) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.start_facts(text, uuid[], uuid[], uuid[], bigint[], boolean), jetbox.recorded_facts(text, uuid[]),
+	jetbox.inbox_days(uuid[]), jetbox.inbox_facts(text, uuid[], date[]), jetbox.claim_retries(text, uuid[], bigint[]),
+	jetbox.retry_requests(uuid[], text[], text[]), jetbox.earlier_turns(uuid[], bigint[]) TO jetbox_worker;

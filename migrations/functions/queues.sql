@@ -32,12 +32,13 @@ $$;
 -- shared returns which of ids another consumer may have in hand: those from before consumer_name got its subjects.
 -- Clocks may differ by some seconds. An ID that carries no time may be of any.
 CREATE OR REPLACE FUNCTION jetbox.shared(consumer_name text, ids uuid[]) RETURNS SETOF uuid
-LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
-	WITH since AS MATERIALIZED (
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+	RETURN QUERY WITH since AS MATERIALIZED (
 		SELECT jetbox.uuidv7_at(max(c.took_over_at) + interval '10 seconds') AS id FROM jetbox.consumer c WHERE c.name = consumer_name
 	)
-	SELECT k.id FROM since s, unnest(ids) AS k (id) WHERE k.id < s.id OR jetbox.inbox_day(k.id) = '-infinity'
-$$;
+	SELECT k.id FROM since s, unnest(ids) AS k (id) WHERE k.id < s.id OR jetbox.inbox_day(k.id) = '-infinity';
+END $$;
 
 -- record_for_others keeps the other consumers from doing the messages: if two transactions run one message, only one
 -- of them can commit. These rows have no subject, because their consumer has done nothing.

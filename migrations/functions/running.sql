@@ -35,7 +35,7 @@ BEGIN
 		RAISE EXCEPTION 'jetbox.progress cannot be called in the transaction that claimed the message' USING ERRCODE = 'invalid_transaction_state',
 			HINT = 'Call it on another connection, because other sessions see only committed changes. In a SQL handler of jetbox worker, call jetbox.progress(m, percent, note).';
 	END IF;
-	IF EXISTS (SELECT FROM jetbox.inbox_state(progress.consumer, ARRAY[this], ARRAY[jetbox.inbox_day(this)]) k WHERE k.kind IN ('done', 'dead')) THEN
+	IF EXISTS (SELECT FROM jetbox.recorded_facts(progress.consumer, ARRAY[this]) f WHERE f.is_done OR f.is_dead) THEN
 		DELETE FROM jetbox.running r WHERE r.message_id = this AND r.consumer = progress.consumer;
 		RETURN false;
 	END IF;

@@ -191,6 +191,9 @@ const maxBroken = 3
 // CountBroken notes that a transaction lost its connection while running d.
 func (d *Delivery) CountBroken() { d.broken++ }
 
+// MarkSuspect notes that an earlier attempt at d may have crashed a worker or broken its connection.
+func (d *Delivery) MarkSuspect() { d.broken = max(d.broken, maxBroken-1) }
+
 // BreaksPostgres reports whether d is considered the cause of the lost connections.
 func (d *Delivery) BreaksPostgres() bool { return d.broken >= maxBroken }
 
@@ -222,7 +225,7 @@ func (d *Delivery) OnRecord() bool {
 // StandsAside reports whether d is on hold for a reason that Postgres does not track. It then returns its turn and its rate limit token,
 // and is checked again after its outcome's delay.
 func (d *Delivery) StandsAside() bool {
-	return d.BehindSuspect || d.State == OnHold && d.CancellationIsOpen && !d.BeingCancelled && !d.Finished
+	return d.BehindSuspect || d.NeedsPolling && !d.Finished
 }
 
 // HasLostSlot reports whether another call has taken over the slot in which d, or the chain of messages that it belongs to, was running.

@@ -1,7 +1,6 @@
 package delivery
 
 import (
-	"strings"
 	"time"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
@@ -35,8 +34,8 @@ type History struct {
 	Shared        bool // another consumer of the work queue may be running the message
 	HasSuccessors bool // other messages are waiting behind this message, and can run in its transaction
 
-	BeingCancelled     bool // the message is on hold because a bulk cancellation has paused its subject
-	CancellationIsOpen bool // a transaction has cancelled the message, but may still roll back
+	BeingCancelled bool // the message is on hold because a bulk cancellation has paused its subject
+	NeedsPolling   bool // the message is on hold for a reason whose end Postgres does not announce, such as an open cancellation
 
 	Rule *Rule // the rule under which the message got its turn, or nil if this database does not know of a turn
 }
@@ -50,78 +49,15 @@ type Rule struct {
 // State says whether a message has to run.
 type State int
 
-// The states of a message.
+// The states of a message. No state other than New uses up an attempt.
 const (
 	New        State = iota // the message has to run
-	Done                    // the message has been processed or cancelled
-	DeadLetter              // the message is a dead letter
-	Parked                  // the message is waiting in Postgres for its turn, its retry or its answer
-	NotNow                  // the message is running on another worker, or only another worker has a handler for it, or its retry is not due yet
-	OnHold                  // the message's subject is paused, has no handler yet, its rule has changed, or its cancellation is open
+	Done                    // the message has been processed or cancelled, so this copy is acknowledged
+	DeadLetter              // the message is a dead letter, so this copy is terminated
+	Parked                  // the message is already waiting in Postgres for its turn, its retry or its answer, so this copy is acknowledged
+	NotNow                  // another worker is running the message or has to run it, or its retry is not due, so NATS redelivers it and it keeps its turn
+	OnHold                  // the message must wait, for example during a pause, so it gives up its turn and is moved to Postgres if possible
 )
-
-// Fact is one row returned by the SQL function jetbox.inbox_state, whose comment describes the possible values of Kind.
-type Fact struct {
-	Kind                    string
-	Attempt                 int
-	Error, Cursor           string
-	FailingFor, FailureSpan time.Duration
-}
-
-// ResetHistory clears the history of d before it is loaded again. If the current attempt was recorded before it
-// started, ResetHistory keeps what is known about the earlier attempts. Reloading that information would give a wrong
-// result, because the inbox would report the current attempt as a failed one.
-func (d *Delivery) ResetHistory() {
-	h := History{Attempt: 1}
-	if d.Noted {
-		h = History{Attempt: d.Attempt, Scheduled: d.Scheduled, LastError: d.LastError, LastKind: d.LastKind, FailingFor: d.FailingFor, FailureSpan: d.FailureSpan, WasDeferred: d.WasDeferred, RetriedAt: d.RetriedAt, Deferral: d.Deferral}
-	}
-	d.History = h
-}
-
-// Learn adds f to the history of d.
-func (d *Delivery) Learn(f Fact) {
-	switch {
-	case f.Kind == "done":
-		d.State = Done
-	case f.Kind == "dead" && d.State == New:
-		d.State = DeadLetter
-	case f.Kind == "awaited" && d.State == New:
-		d.State = Parked
-	case f.Kind == "answered" && f.Error == "":
-		d.Answered = true
-	case f.Kind == "final":
-		d.LastError, d.LastKind = f.Error, deadletter.Final
-	case f.Kind == "crashes":
-		d.Crashes = f.Attempt
-	case f.Kind == "corrected":
-		d.Corrected = &Payload{Body: []byte(f.Cursor), ContentType: f.Error}
-	case f.Kind == "cursor":
-		d.Cursor = f.Cursor
-	case f.Kind == "scheduled":
-		d.Scheduled = f.Attempt + 1
-	case f.Kind == "retried":
-		d.RetriedAt = time.Now().Add(-f.FailingFor)
-	case f.Kind == "deferred":
-		d.Deferral = verdict.Deferral{At: time.Now().Add(-f.FailingFor), Error: f.Error}
-	case f.Kind == "snoozed":
-		d.WasSnoozed = true
-	case f.Kind == "cancelling":
-		d.CancellationIsOpen = true
-	case f.Kind == "shared":
-		d.Shared = true
-	case strings.HasPrefix(f.Kind, "last ") && !d.Noted:
-		d.LastKind = deadletter.Kind(strings.TrimPrefix(f.Kind, "last "))
-		d.Attempt, d.WasDeferred, d.LastError = f.Attempt+1, d.LastKind.IsDeferral(), f.Error
-		d.FailingFor, d.FailureSpan = f.FailingFor, f.FailureSpan
-		if d.LastKind.IsSuspect() {
-			d.broken = max(d.broken, maxBroken-1)
-		}
-		if d.Uncounted = d.LastKind == deadletter.Suspected; d.Uncounted {
-			d.Attempt, d.FailureSpan = f.Attempt, 0
-		}
-	}
-}
 
 // HasFailedBefore reports whether the message failed or was deferred before this delivery.
 func (h *History) HasFailedBefore() bool { return h.WasDeferred || h.Attempt > 1 }

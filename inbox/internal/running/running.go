@@ -237,7 +237,7 @@ ON CONFLICT (message_id, consumer) DO UPDATE SET subject = excluded.subject, wor
 
 // cancelledSQL finds the running messages that have ended in the meantime, because they were cancelled or another
 // worker finished them first.
-const cancelledSQL = `SELECT id FROM jetbox.inbox_state($1, $2, NULL) WHERE kind IN ('done', 'dead', 'awaited')`
+const cancelledSQL = `SELECT id FROM jetbox.recorded_facts($1, $2) WHERE is_done OR is_dead OR awaits_answer`
 
 func (l *List) askCancelled(ctx context.Context, b *pgx.Batch, long map[uuid.UUID]listed) {
 	var ds []*delivery.Delivery

@@ -1,46 +1,11 @@
 package store
 
 import (
-	"slices"
-
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
-	"github.com/jetboxhq/jetbox/internal/job/wildcard"
-	"github.com/jetboxhq/jetbox/internal/job/wire"
 )
-
-// startCheck is a row of the view jetbox.start_check: a paused subject, or a rule. migrations/functions/subject_pauses.sql and
-// rules.sql explain how they are enforced.
-type startCheck struct {
-	Kind, Pattern, Key string
-	Version            int64
-	WorkQueues         []string
-}
-
-// isPaused reports whether a pause of the given kind applies to d.
-func isPaused(checks []startCheck, kind string, d *delivery.Delivery) bool {
-	return slices.ContainsFunc(checks, func(c startCheck) bool {
-		return c.Kind == kind && (c.Key == "" || c.Key == d.Env.Key) && wildcard.Covers(c.Pattern, d.Subject())
-	})
-}
-
-// needsTurn reports whether d must wait for a turn, because the rule of its subject is not the one under which it was published.
-func (s Store) needsTurn(checks []startCheck, d *delivery.Delivery) bool {
-	var rule startCheck
-	if i := slices.IndexFunc(checks, func(c startCheck) bool { return c.Kind == "rule" && wildcard.Covers(c.Pattern, d.Subject()) }); i >= 0 {
-		rule = checks[i]
-	}
-	switch {
-	case d.Head != nil, d.Postponed:
-		return false
-	case d.HasTurn():
-		return d.Rule != nil && *d.Rule != delivery.Rule{Pattern: rule.Pattern, Version: rule.Version}
-	}
-	// Rules do not apply to the messages of other publishers, which the outbox may refuse.
-	return slices.Contains(rule.WorkQueues, s.Worker.Stream) && d.Msg.Headers().Get(wire.MessageIDHeader) != ""
-}
 
 const parkSQL = `SELECT jetbox.park($1, $2)`
 

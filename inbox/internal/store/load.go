@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/google/uuid"
@@ -8,7 +9,6 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
-	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/job/wire"
 )
 
@@ -43,17 +43,33 @@ func IsPlain(ds []*delivery.Delivery) bool {
 type load struct {
 	Store
 	ds      []*delivery.Delivery
-	calling []*delivery.Delivery // the deliveries whose external call is about to start, and which therefore get a Lineage
-	// waits holds the state of each delivery that must not start. A state that is recorded in the inbox takes precedence.
-	waits  map[*delivery.Delivery]delivery.State
-	checks []startCheck
+	calling []*delivery.Delivery             // the deliveries whose external call is about to start, and which therefore get a Lineage
+	found   map[*delivery.Delivery]*findings // has no entry for a new message
+	general []*facts                         // the rows that apply to all messages: pauses, rules and the lineage
+	lineage *string
+}
+
+// findings is what the queries of a Load have found out about one delivery.
+type findings struct {
+	facts
+	lostTurn         bool // the delivery no longer holds its message's turn
+	handledElsewhere bool // only another worker has a handler for the message
+	awaitsHandler    bool // no worker has a handler for the message, but it may still wait for one
 }
 
 func (s Store) newLoad(ds []*delivery.Delivery) *load {
 	for _, d := range ds {
-		d.ResetHistory()
+		resetHistory(d)
 	}
-	return &load{Store: s, ds: ds, waits: map[*delivery.Delivery]delivery.State{}}
+	return &load{Store: s, ds: ds, found: map[*delivery.Delivery]*findings{}}
+}
+
+// about returns the findings about d, so that the caller can add to them.
+func (l *load) about(d *delivery.Delivery) *findings {
+	if l.found[d] == nil {
+		l.found[d] = new(findings)
+	}
+	return l.found[d]
 }
 
 const (
@@ -71,7 +87,7 @@ func (l *load) takeTurns(b *pgx.Batch) {
 	var version pgtype.Int8
 	take := func(d *delivery.Delivery) {
 		if !may { // a Postgres failover has undone the turn, or this delivery is a late duplicate
-			l.waits[d] = delivery.Parked
+			l.about(d).lostTurn = true
 		}
 		if rule.Valid {
 			d.Rule = &delivery.Rule{Pattern: rule.String, Version: version.Int64}
@@ -100,97 +116,63 @@ func (l *load) dropEarlierTurns(b *pgx.Batch) {
 		return d.HasTurn() && d.Redelivered() && d.Head == nil && !d.Finished && !d.Noted && row(d) > 0
 	})
 	if len(ds) > 0 {
-		Ask(b, ds, func(d *delivery.Delivery) { l.waits[d] = delivery.Parked }, nil, earlierTurnsSQL, delivery.IDs(ds), delivery.Column(ds, row))
+		Ask(b, ds, func(d *delivery.Delivery) { l.about(d).lostTurn = true }, nil, earlierTurnsSQL, delivery.IDs(ds), delivery.Column(ds, row))
 	}
 }
 
-const loadSQL = `
-SELECT id, kind, attempt, error, cursor, failing_for, failure_span, pattern, key, version, work_queues FROM jetbox.load_messages($1, $2, NULL, $3, $4, NULL, NULL)`
+var startFactsSQL = `SELECT ` + factColumns() + ` FROM jetbox.start_facts($1, $2, $3, $4, $5, $6)`
 
-// loadCallsSQL is loadSQL for external calls that are about to start. It first claims the calls in $5, and also reads the database's
-// lineage. The condition on $5 is a subquery, because Postgres would otherwise plan the statement again for every execution.
-const loadCallsSQL = `
-SELECT id, 'running', 0, '', '', interval '0', interval '0', '', '', 0::bigint, NULL::text[]
-FROM (SELECT * FROM jetbox.open_answers($5) UNION ALL SELECT * FROM jetbox.claim_retries($1, $5, $6)) AS taken (id) WHERE (SELECT $5 <> '{}')
-UNION ALL` + loadSQL + `
-UNION ALL SELECT NULL, 'lineage', 0, '', '', '0', '0', '', lineage, 0, NULL FROM jetbox.answer_lineage() AS lineage WHERE lineage IS NOT NULL`
-
-// read queues the last query of a Load, and then decides the state of each delivery. early lists the deliveries that may have arrived
+// read queues the last query of a Load, and then completes the history of each delivery. early lists the deliveries that may have arrived
 // too early, as they do after a NATS failover or when their consumer has been replaced.
 func (l *load) read(b *pgx.Batch, early []*delivery.Delivery) {
 	l.findRetryRequests(b)
-	sql, args := loadSQL, []any{l.Consumer, delivery.IDs(l.ds), delivery.IDs(early), longRetry}
-	if len(l.calling) > 0 {
-		claims := delivery.Those(l.calling, needsClaim)
-		sql, args = loadCallsSQL, append(args, delivery.IDs(claims), copies(claims))
-	}
-	b.Queue(sql, args...).Query(func(rows pgx.Rows) error {
-		byID := make(map[uuid.UUID]*delivery.Delivery, len(l.ds))
-		for _, d := range l.ds {
-			byID[d.Env.ID] = d
-		}
-		var id pgtype.UUID
-		var f delivery.Fact
-		var c startCheck
-		var lineage *string
-		columns := []any{&id, &f.Kind, &f.Attempt, &f.Error, &f.Cursor, &f.FailingFor, &f.FailureSpan, &c.Pattern, &c.Key, &c.Version, &c.WorkQueues}
-		_, err := pgx.ForEachRow(rows, columns, func() error {
-			switch {
-			case id.Valid:
-				l.learn(byID[id.Bytes], f)
-			case f.Kind == "lineage":
-				lineage = new(c.Key)
-			default:
-				c.Kind = f.Kind
-				l.checks = append(l.checks, c)
-			}
-			return nil
-		})
+	claims := delivery.Those(l.calling, needsClaim)
+	query := b.Queue(startFactsSQL, l.Consumer, delivery.IDs(l.ds), delivery.IDs(early), delivery.IDs(claims), copies(claims), len(l.calling) > 0)
+	query.Query(func(rows pgx.Rows) error {
+		err := l.scan(rows)
 		for _, d := range l.calling {
-			d.Lineage = lineage
+			d.Lineage = l.lineage
 		}
+		var none findings
 		for _, d := range l.ds {
-			if d.State == delivery.New {
-				d.State = l.stateOf(d)
-			}
+			f := cmp.Or(l.found[d], &none)
+			f.addTo(d)
+			l.decide(d, f)
 		}
 		return err
 	})
 }
 
-// learn applies a row of jetbox.load_messages to d.
-func (l *load) learn(d *delivery.Delivery, f delivery.Fact) {
-	fromStream := !d.HasTurn() && !d.Postponed // otherwise Postgres has released the message, so it is due
-	switch {
-	case f.Kind == "forgotten" && d.Handler != nil:
-		d.Refuse(verdict.ErrForgotten)
-	case f.Kind == "postponed" && fromStream:
-		l.waits[d] = delivery.Parked
-	case f.Kind == "running", f.Kind == "delayed" && fromStream,
-		f.Kind == "later" && fromStream && !d.Redelivered(): // a redelivery has already waited in NATS, even if the clock was set back
-		if l.waits[d] != delivery.Parked {
-			l.waits[d], d.DueIn = delivery.NotNow, min(f.FailingFor, veryLongRetry)
+// scan reads the rows of jetbox.start_facts, and merges those that describe the same message.
+func (l *load) scan(rows pgx.Rows) error {
+	var byID map[uuid.UUID]*delivery.Delivery
+	for rows.Next() {
+		var id pgtype.UUID
+		if err := pgx.ScanRow(rows.Conn().TypeMap(), rows.FieldDescriptions()[:1], rows.RawValues()[:1], &id); err != nil {
+			return err
 		}
-	default:
-		d.Learn(f)
+		var f *facts
+		if id.Valid {
+			if byID == nil { // most loads have no rows
+				byID = index(l.ds)
+			}
+			f = &l.about(byID[id.Bytes]).facts
+		} else {
+			f = new(facts)
+			l.general = append(l.general, f)
+		}
+		if err := f.merge(rows); err != nil {
+			return err
+		}
+		l.lineage = cmp.Or(f.Lineage, l.lineage)
 	}
+	return rows.Err()
 }
 
-// stateOf returns the state of a delivery that has not ended. A finished call, or an answered job whose handler need not run, is
-// recorded even during a pause.
-func (l *load) stateOf(d *delivery.Delivery) delivery.State {
-	if state, waits := l.waits[d]; waits {
-		return state
+func index(ds []*delivery.Delivery) map[uuid.UUID]*delivery.Delivery {
+	byID := make(map[uuid.UUID]*delivery.Delivery, len(ds))
+	for _, d := range ds {
+		byID[d.Env.ID] = d
 	}
-	switch {
-	case d.MustWait:
-		return delivery.OnHold
-	case l.Worker == nil, d.Finished && !d.IsUnhandled(), d.EndsWithAnswer(), d.Answered && d.Handler != nil && d.Handler.Outside:
-	case isPaused(l.checks, "cancellation", d):
-		d.BeingCancelled = true
-		return delivery.OnHold
-	case d.CancellationIsOpen && !d.Finished, isPaused(l.checks, "pause", d), !d.Finished && l.needsTurn(l.checks, d):
-		return delivery.OnHold
-	}
-	return delivery.New
+	return byID
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
 // emptyMsg is a message that has only a subject.
@@ -38,6 +39,20 @@ func TestLoad_TellsACancellationFromAnOperatorsPause(t *testing.T) {
 		}
 		if d.State != want.State || d.BeingCancelled != want.BeingCancelled {
 			t.Errorf("the history of a message on %s is %+v, want %+v", subject, d.History, want)
+		}
+	}
+}
+
+func TestDelivery_CountsACrashOnlyIfItWasAlreadyASuspect(t *testing.T) {
+	t.Parallel()
+	for kind, want := range map[deadletter.Kind]struct {
+		attempt       int
+		suspect, last bool
+	}{deadletter.Suspected: {1, true, false}, deadletter.Crashed: {2, true, true}, deadletter.Failed: {2, false, true}} {
+		d := delivery.Delivery{AfterCrash: true, Handler: &delivery.Handler{Limits: delivery.Limits{MaxAttempts: 1}}}
+		(&facts{LastKind: kind, LastAttempt: 1, LastError: deadletter.Unfinished}).addTo(&d)
+		if d.Attempt != want.attempt || d.IsSuspect() != want.suspect || d.HadLastAttempt() != want.last {
+			t.Errorf("after %q: attempt %d, IsSuspect = %t, HadLastAttempt = %t, want %+v", kind, d.Attempt, d.IsSuspect(), d.HadLastAttempt(), want)
 		}
 	}
 }

@@ -28,11 +28,11 @@ func (l *load) findHandlers(b *pgx.Batch) {
 		_, err := pgx.ForEachRow(rows, []any{&subject, &elsewhere, &waited}, func() error {
 			for _, d := range ds {
 				switch {
-				case d.Subject() != subject, l.waits[d] == delivery.Parked:
+				case d.Subject() != subject:
 				case elsewhere:
-					l.waits[d] = delivery.NotNow
+					l.about(d).handledElsewhere = true
 				case min(waited, age(d)) < l.Worker.UnhandledTimeout:
-					l.waits[d] = delivery.OnHold
+					l.about(d).awaitsHandler = true
 				}
 			}
 			return nil

@@ -18,7 +18,7 @@ import (
 )
 
 // touches matches SQL that finishes a message or checks whether a message has finished.
-var touches = regexp.MustCompile(`jetbox\.(ends|ended|ended_for_all|how_ended|inbox_state)\(|(FROM|JOIN|INTO|UPDATE) jetbox\.(inbox|dead_letter)\b`)
+var touches = regexp.MustCompile(`jetbox\.(ends|ended|ended_for_all|how_ended|inbox_state|recorded_facts)\(|(FROM|JOIN|INTO|UPDATE) jetbox\.(inbox|dead_letter)\b`)
 
 // places lists the functions, views and files that match the pattern touches. Each maps to the entry in ways or waiters that
 // tests it.
@@ -52,7 +52,7 @@ var places = map[string]string{
 	"is_under_way":                         "schedule",
 	"left_to_do":                           "worker until empty",
 	"open_for":                             "answer",
-	"load_messages":                        "ordered key",
+	"start_facts":                          "ordered key",
 	"next_turns":                           "per second",
 	"pass_turn":                            "ordered key",
 	"progress":                             "stopped",
@@ -80,6 +80,7 @@ var places = map[string]string{
 	"how_ended":                                "",
 	"inbox_facts":                              "",
 	"inbox_state":                              "",
+	"recorded_facts":                           "",
 	"kin":                                      "",
 	"last_success":                             "",
 	"discard_all":                              "",

@@ -151,7 +151,7 @@ func changedQueues(ctx context.Context, tx pgx.Tx, names, takes []string) (queue
 	return queues, finished, nil
 }
 
-// noteKindSQL records whether a stream is a work queue. jetbox.inbox_state needs to know, because on a work queue a message that one
+// noteKindSQL records whether a stream is a work queue. jetbox.start_facts needs to know, because on a work queue a message that one
 // consumer has finished is finished for all consumers.
 const noteKindSQL = `
 WITH noted AS (UPDATE jetbox.relay_stream SET queue = $2, accepts = $3 WHERE name = $1 AND (queue, accepts) IS DISTINCT FROM ($2, $3)),

@@ -1,0 +1,123 @@
+package store
+
+import (
+	"reflect"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
+)
+
+// facts holds the columns of jetbox.start_facts, which migrations/functions/load.sql explains. A field keeps its zero value unless a row
+// sets it. The query's column list is derived from the tags, and must begin with the ID.
+type facts struct {
+	ID pgtype.UUID `db:"id"`
+
+	IsClaimed          bool            `db:"is_claimed"`
+	CancellationIsOpen bool            `db:"cancellation_is_open"`
+	IsRunning          bool            `db:"is_running"`
+	RetriesDueIn       []time.Duration `db:"retries_due_in"`
+	IsPostponed        bool            `db:"is_postponed"`
+	IsForgotten        bool            `db:"is_forgotten"`
+	IsShared           bool            `db:"is_shared"`
+
+	IsDone               bool            `db:"is_done"`
+	IsDead               bool            `db:"is_dead"`
+	LastKind             deadletter.Kind `db:"last_kind"`
+	LastAttempt          int             `db:"last_attempt"`
+	LastError            string          `db:"last_error"`
+	FailingFor           time.Duration   `db:"failing_for"`
+	FailureSpan          time.Duration   `db:"failure_span"`
+	Crashes              int             `db:"crashes"`
+	WasSnoozed           bool            `db:"was_snoozed"`
+	ScheduledAfter       *int            `db:"scheduled_after"`
+	RetriedAgo           *time.Duration  `db:"retried_ago"`
+	DeferredAgo          *time.Duration  `db:"deferred_ago"`
+	DeferralError        string          `db:"deferral_error"`
+	AwaitsAnswer         bool            `db:"awaits_answer"`
+	IsAnswered           bool            `db:"is_answered"`
+	AnswerError          string          `db:"answer_error"`
+	FinalError           *string         `db:"final_error"`
+	Cursor               string          `db:"cursor"`
+	CorrectedBody        *string         `db:"corrected_body"`
+	CorrectedContentType string          `db:"corrected_content_type"`
+
+	// These columns are set in rows without an ID.
+	PausePattern        string   `db:"pause_pattern"`
+	PauseKey            string   `db:"pause_key"`
+	PauseIsCancellation bool     `db:"pause_is_cancellation"`
+	RulePattern         string   `db:"rule_pattern"`
+	RuleVersion         int64    `db:"rule_version"`
+	WorkQueues          []string `db:"work_queues"`
+	Lineage             *string  `db:"lineage"`
+}
+
+// factColumns returns the columns of facts. The query cannot use *, because the next release may add columns while this worker is running.
+func factColumns() string {
+	var names []string
+	for field := range reflect.TypeFor[facts]().Fields() {
+		names = append(names, field.Tag.Get("db"))
+	}
+	return strings.Join(names, ", ")
+}
+
+// merge copies the columns of the current row that are not NULL to f.
+func (f *facts) merge(rows pgx.Rows) error {
+	fields := reflect.ValueOf(f).Elem()
+	targets := make([]any, fields.NumField())
+	for i, value := range rows.RawValues() {
+		if value != nil {
+			targets[i] = fields.Field(i).Addr().Interface()
+		}
+	}
+	return rows.Scan(targets...)
+}
+
+// resetHistory clears the history of d before it is loaded again. If the current attempt was recorded before it
+// started, resetHistory keeps what is known about the earlier attempts. Reloading that information would give a wrong
+// result, because the inbox would report the current attempt as a failed one.
+func resetHistory(d *delivery.Delivery) {
+	h := delivery.History{Attempt: 1}
+	if d.Noted {
+		h = delivery.History{
+			Attempt: d.Attempt, Scheduled: d.Scheduled, LastError: d.LastError, LastKind: d.LastKind, FailingFor: d.FailingFor,
+			FailureSpan: d.FailureSpan, WasDeferred: d.WasDeferred, RetriedAt: d.RetriedAt, Deferral: d.Deferral,
+		}
+	}
+	d.History = h
+}
+
+// addTo adds the facts that d needs for its next attempt to its history.
+func (f *facts) addTo(d *delivery.Delivery) {
+	d.Crashes, d.WasSnoozed, d.Cursor, d.Answered, d.Shared = f.Crashes, f.WasSnoozed, f.Cursor, f.IsAnswered, f.IsShared
+	if f.LastKind != "" && !d.Noted {
+		d.Attempt, d.LastKind, d.LastError, d.WasDeferred = f.LastAttempt+1, f.LastKind, f.LastError, f.LastKind.IsDeferral()
+		d.FailingFor, d.FailureSpan = f.FailingFor, f.FailureSpan
+		if f.LastKind.IsSuspect() {
+			d.MarkSuspect()
+		}
+		if d.Uncounted = f.LastKind == deadletter.Suspected; d.Uncounted {
+			d.Attempt, d.FailureSpan = f.LastAttempt, 0
+		}
+	}
+	if f.FinalError != nil {
+		d.LastKind, d.LastError = deadletter.Final, *f.FinalError
+	}
+	if f.ScheduledAfter != nil {
+		d.Scheduled = *f.ScheduledAfter + 1
+	}
+	if f.RetriedAgo != nil {
+		d.RetriedAt = time.Now().Add(-*f.RetriedAgo)
+	}
+	if f.DeferredAgo != nil {
+		d.Deferral = verdict.Deferral{At: time.Now().Add(-*f.DeferredAgo), Error: f.DeferralError}
+	}
+	if f.CorrectedBody != nil {
+		d.Corrected = &delivery.Payload{Body: []byte(*f.CorrectedBody), ContentType: f.CorrectedContentType}
+	}
+}
