@@ -28,6 +28,9 @@ func (c showCommand) Run(ctx context.Context, w console) error {
 	}
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
 		status, err := message.ReadStatus(ctx, conn, c.ID)
+		if err == nil {
+			err = status.FindPriority(ctx, conn)
+		}
 		if err != nil {
 			return err
 		}

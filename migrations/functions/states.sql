@@ -134,7 +134,7 @@ BEGIN
 			AND p.stream IN (SELECT s.name FROM jetbox.relay_stream s WHERE NOT s.queue UNION ALL SELECT f.name FROM jetbox.former_stream f WHERE NOT f.queue));
 END $$;
 
--- states returns the state of each of ids. It returns no row for an ID that it does not know. The states are:
+-- states_with_priority returns the state of each of ids. It returns no row for an ID that it does not know. The states are:
 --
 --   scheduled  its time has not come yet
 --   waiting    it has not been attempted
@@ -144,22 +144,22 @@ END $$;
 --   done, dead, cancelled, merged, expired: see ends.sql, which also explains the argument consumers
 --
 -- For a job that has ended, only consumer and since are set. from_id is passed to current_copy.
-CREATE OR REPLACE FUNCTION jetbox.states(ids uuid[], from_id bigint DEFAULT 0, consumers text[] DEFAULT NULL)
-RETURNS TABLE (id uuid, state text, consumer text, since timestamptz, subject text, place text, waits_for text, until timestamptz)
+CREATE OR REPLACE FUNCTION jetbox.states_with_priority(ids uuid[], from_id bigint, consumers text[])
+RETURNS TABLE (id uuid, state text, consumer text, since timestamptz, subject text, place text, waits_for text, until timestamptz, priority smallint)
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 #variable_conflict use_column
 BEGIN
 	RETURN QUERY WITH ended AS MATERIALIZED (
 		SELECT DISTINCT ON (e.id) e.* FROM jetbox.ends(ids, consumers) e WHERE e.ended_as <> 'forgotten'
 	), open AS MATERIALIZED (
-		SELECT c.message_id, c.since, c.subject, c.place, c.waits_for, c.until, c.outbox_id, c.xid
+		SELECT c.message_id, c.since, c.subject, c.place, c.waits_for, c.until, c.outbox_id, c.xid, jetbox.priority(c.headers) AS priority
 		FROM (SELECT ARRAY (SELECT unnest(ids) EXCEPT SELECT e.id FROM ended e) AS ids OFFSET 0) k
 		CROSS JOIN LATERAL jetbox.current_copy(k.ids, from_id) c WHERE k.ids <> '{}'
 	), unread AS MATERIALIZED ( -- subjects that only other services may be reading
 		SELECT s.subject FROM (SELECT DISTINCT o.subject FROM open o WHERE o.place = 'stream' OFFSET 0) s
 		WHERE NOT EXISTS (SELECT FROM jetbox.readers(s.subject))
 	)
-	SELECT e.id, e.ended_as, e.consumer, e.ended_at, NULL, NULL, NULL, NULL FROM ended e
+	SELECT e.id, e.ended_as, e.consumer, e.ended_at, NULL, NULL, NULL, NULL, NULL FROM ended e
 	UNION ALL
 	SELECT o.message_id, CASE
 		WHEN o.place = 'scheduled' THEN 'scheduled'
@@ -167,7 +167,15 @@ BEGIN
 		WHEN EXISTS (SELECT FROM jetbox.failure f WHERE f.message_id = o.message_id OFFSET 0) THEN 'retrying'
 		WHEN o.place = 'stream' AND o.subject IN (TABLE unread) AND jetbox.is_for_others(o.subject, o.outbox_id, o.xid) THEN 'published'
 		ELSE 'waiting'
-	END, NULL, o.since, o.subject, o.place, o.waits_for, o.until FROM open o;
+	END, NULL, o.since, o.subject, o.place, o.waits_for, o.until, o.priority FROM open o;
+END $$;
+
+-- states omits the priority, because released callers depend on its columns.
+CREATE OR REPLACE FUNCTION jetbox.states(ids uuid[], from_id bigint DEFAULT 0, consumers text[] DEFAULT NULL)
+RETURNS TABLE (id uuid, state text, consumer text, since timestamptz, subject text, place text, waits_for text, until timestamptz)
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+BEGIN
+	RETURN QUERY SELECT s.id, s.state, s.consumer, s.since, s.subject, s.place, s.waits_for, s.until FROM jetbox.states_with_priority(ids, from_id, consumers) s;
 END $$;
 
 -- waits_for describes what a job is waiting for in Postgres, and until when if that is known. Both are NULL for a job
@@ -249,7 +257,8 @@ CREATE OR REPLACE FUNCTION jetbox.obstacle(place text, waits_for text, until tim
 $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.may_read_payloads(), jetbox.current_copy(uuid[], bigint), jetbox.is_for_others(text, bigint, xid8),
-	jetbox.states(uuid[], bigint, text[]), jetbox.waits_for(uuid), jetbox.explain_turn(uuid, uuid), jetbox.obstacle(text, text, timestamptz) FROM PUBLIC;
+	jetbox.states_with_priority(uuid[], bigint, text[]), jetbox.states(uuid[], bigint, text[]),
+	jetbox.waits_for(uuid), jetbox.explain_turn(uuid, uuid), jetbox.obstacle(text, text, timestamptz) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.may_read_payloads(), jetbox.current_copy(uuid[], bigint), jetbox.states(uuid[], bigint, text[]), jetbox.waits_for(uuid)
 	TO jetbox_api, jetbox_operator;
 GRANT SELECT ON jetbox.held_job, jetbox.outbox_job, jetbox.renamed_job TO jetbox_api, jetbox_operator;

@@ -49,6 +49,9 @@ func (d *Dashboard) message(v *visit, facts holdups.Facts) (answer, error) {
 	var story []message.Moment
 	err = d.db.AcquireFunc(v.ctx(), func(c *pgxpool.Conn) (err error) {
 		if p.Status, err = message.ReadStatus(v.ctx(), c.Conn(), id); err == nil {
+			err = p.FindPriority(v.ctx(), c.Conn())
+		}
+		if err == nil {
 			story, err = message.ReadStory(v.ctx(), c.Conn(), id)
 		}
 		return err

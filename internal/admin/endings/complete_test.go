@@ -89,11 +89,11 @@ var places = map[string]string{
 	"end_attempts":                             "", // tested in package migrations
 	"drop_week":                                "",
 	"unpin_ids":                                "",
-	"job_status":                               "",
+	"status_with_priority":                     "",
 	"outbox_has_finished":                      "",
 	"outbox/internal/repair/settled.go":        "", // tested in package outbox
 	"held_job":                                 "",
-	"states":                                   "",
+	"states_with_priority":                     "",
 	"outbox_status":                            "",
 	"record_for_others":                        "",
 	"set_result":                               "",

@@ -22,3 +22,13 @@ func readPriorities(ctx context.Context, db database.Querier, ids []uuid.UUID, f
 	}
 	return priorities, err
 }
+
+// FindPriority sets the priority of a finished job, which ReadStatus omits because the search of the outbox can be slow.
+func (s *Status) FindPriority(ctx context.Context, db database.Querier) error {
+	if !s.Ended() {
+		return nil
+	}
+	priorities, err := readPriorities(ctx, db, []uuid.UUID{s.ID}, 0)
+	s.Priority = priorities[s.ID]
+	return err
+}

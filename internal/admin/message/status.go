@@ -55,7 +55,7 @@ type Status struct {
 	Errors    []deadletter.Attempt `json:"errors,omitempty" doc:"The failed attempts, oldest first. A finished job keeps the first and the last nine. Attempt 0 means that the handler was busy, and does not count as a failure"`
 	Attempts  *int                 `json:"attempts,omitempty" doc:"The number of failed attempts so far"`
 	RunAt     *time.Time           `json:"run_at,omitempty" doc:"When the first or next attempt is due"`
-	Priority  int                  `json:"priority,omitempty" db:"-" doc:"Omitted if it is 0, or if the job has finished and its row in the outbox has been deleted"`
+	Priority  int                  `json:"priority,omitempty" doc:"Omitted if it is 0, or if the job has finished and is not a dead letter"`
 	ChangedAt *time.Time           `json:"changed_at,omitempty"`
 	WaitsFor  *string              `json:"-"` // not encoded, because Next reports the same information
 	Running   *Running             `json:"running,omitempty" doc:"The worker that is running the job, if the attempt has taken more than a second"`
@@ -135,12 +135,12 @@ const runningSQL = `(
 // statusSQL is the start of a query for the Status of jobs. The caller appends the function's arguments and the alias s.
 const statusSQL = `
 SELECT s.id, s.state, s.status, s.subject, s.consumer, ` + inspect.ResultSQL + `,
-	s.declined, s.reason, s.errors, s.attempts, s.run_at, s.changed_at, s.waits_for,
+	s.declined, s.reason, s.errors, s.attempts, s.run_at, s.changed_at, s.waits_for, s.priority,
 	(SELECT json_build_object('consumer', r.consumer, 'worker', r.worker, 'attempt', r.attempt, 'since', r.started_at, 'percent', r.percent, 'note', r.note)
 		FROM ` + runningSQL + ` WHERE s.state = 'running' AND r.message_id = s.id ORDER BY r.started_at LIMIT 1) AS running,
 	EXISTS (SELECT FROM jetbox.batch b WHERE b.message_id = s.id OFFSET 0) OR EXISTS (SELECT FROM jetbox.batch_member m WHERE m.message_id = s.id OFFSET 0) AS in_batch,
 	(SELECT h.key FROM jetbox.held_job h WHERE s.state = 'retrying' AND h.message_id = s.id LIMIT 1) AS held_key
-FROM jetbox.job_status`
+FROM jetbox.status_with_priority`
 
 // ReadStatus returns the status of a message. The ID in the result differs from id if operator.RunNow has given the message a new
 // one.
@@ -150,8 +150,7 @@ func ReadStatus(ctx context.Context, db database.DB, id uuid.UUID) (Status, erro
 		return Status{}, err
 	}
 	s := list[0]
-	priorities, err := readPriorities(ctx, db, []uuid.UUID{s.ID}, 0)
-	if s.Priority = priorities[s.ID]; err == nil && s.InBatch {
+	if s.InBatch {
 		s.Kin, err = readBatches(ctx, db, s.ID)
 	}
 	return s, err
