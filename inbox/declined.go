@@ -26,7 +26,7 @@ func Declined[R any](ctx context.Context, result R) (R, error) {
 	case len(c.Messages) > 1:
 		return result, errDeclineOne
 	default:
-		c.Messages[0].Declined = true
+		c.Messages[0].SetDeclined(true)
 	}
 	return result, nil
 }

@@ -179,8 +179,9 @@ func (w *queueWorker) accept(ctx context.Context, c *broker.Connection, s *sessi
 		c.Redeliver(ctx, d, delivery.OutcomeReturned, 10*time.Second)
 		return
 	}
-	d.MayBeEarly = d.Redelivered() || c.IsYoung() || d.MayPredate(c.Since) || wire.OutboxRow(d.Msg.Headers()) > 0
-	d.WithoutRule = d.HasTurn() && d.Msg.Headers().Get(wire.NoRuleHeader) != ""
+	if d.Redelivered() || c.IsYoung() || d.MayPredate(c.Since) || wire.OutboxRow(d.Msg.Headers()) > 0 {
+		d.CheckIfEarly()
+	}
 	d.AfterCrash = s.receive(d, c.Since)
 	before := c.Since // a first delivery can only duplicate a call that started on an earlier connection
 	if d.Redelivered() {

@@ -206,7 +206,9 @@ func (c sqlCall) run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (r
 		return nil, err
 	}
 	for i, r := range results {
-		results[i], ds[i].Declined = readDeclined(r)
+		result, declined := readDeclined(r)
+		results[i] = result
+		ds[i].SetDeclined(declined)
 	}
 	return results, nil
 }

@@ -51,7 +51,7 @@ func Try(ctx context.Context, tx pgx.Tx, consumer string, h Handler, m *nats.Msg
 	}
 	d := delivery.Local(m, consumer)
 	(&delivery.Admission{Handlers: []*delivery.Handler{spec}}).Admit(d)
-	d.Attempt, d.Noted = attempt, true // the test decides, not the database
+	store.AssumeAttempt(d, attempt)
 	inbox, ds := store.Store{Consumer: consumer}, []*delivery.Delivery{d}
 	var b pgx.Batch
 	inbox.Load(&b, ds)

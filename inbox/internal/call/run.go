@@ -73,7 +73,7 @@ func (c *Calls) run(work, open context.Context, conn *pgconn.PgConn, tx pgx.Tx, 
 	copies, own := make([]delivery.Delivery, len(ds)), make([]*delivery.Delivery, len(ds))
 	for i, d := range ds {
 		copies[i], own[i] = *d, &copies[i]
-		copies[i].Declined = false
+		copies[i].SetDeclined(false)
 	}
 	call = c.begin(own, conn, cancel)
 	defer func() {
@@ -90,7 +90,7 @@ func (c *Calls) run(work, open context.Context, conn *pgconn.PgConn, tx pgx.Tx, 
 			err = errors.Join(verdict.ErrCancelled, err)
 		}
 		if len(ds) == 1 { // with several messages, the log and cursor cannot be attributed to one of them
-			ds[0].Log, ds[0].StoppedAt = call.Log.text(), call.Cursor()
+			ds[0].NoteOutput(call.Log.text(), call.Cursor())
 		}
 	}()
 	var results []*string
@@ -104,7 +104,7 @@ func (c *Calls) run(work, open context.Context, conn *pgconn.PgConn, tx pgx.Tx, 
 		return call, nil, err
 	}
 	for i, d := range ds {
-		d.Declined = failed == nil && copies[i].Declined
+		d.SetDeclined(failed == nil && copies[i].Declined)
 	}
 	if failed != nil && errors.Is(context.Cause(ctx), verdict.ErrTimeout) {
 		which := ""

@@ -1,12 +1,5 @@
 // Package delivery models a message from its arrival at a worker to its acknowledgement, and the handler that processes it.
 // It depends on neither NATS consumers nor tables.
-//
-// A Delivery has four parts, which are filled in this order:
-//
-//  1. Message is what was received. It never changes.
-//  2. History is what the inbox knows about the message. Each transaction loads it in its first round trip.
-//  3. Run is how the handler's call ended, or why there was no call.
-//  4. Outcome is what happens to the message. Decide derives it from History and Run just before the COMMIT.
 package delivery
 
 import (
@@ -14,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
 
 	"go.opentelemetry.io/otel/trace"
 
@@ -25,82 +17,52 @@ import (
 )
 
 // Delivery is one message in flight.
+//
+// Each field is assigned by only one package, which its owner tag names. A field without a tag is assigned only by this package, and
+// other packages change it by calling methods. TestDelivery_EachFieldIsAssignedOnlyByItsOwner in package inbox enforces this.
 type Delivery struct {
+	// What was received. This does not change once the delivery has been queued.
 	Message
-	History
-	Run
-	Outcome Outcome
+	Arrival `owner:"inbox"`
+	Handler *Handler // nil if no handler matches the subject
 
-	Handler *Handler   // nil if no handler matches the subject
-	Whole   *Payload   // the full payload of a message that is too large for NATS; set only while the handler is running
-	Next    *Delivery  // the successor to which this message's transaction has passed the turn
-	Lineage *string    // identifies the Postgres timeline on which the external call began; nil if answers have never been used
-	span    trace.Span // nil if the message is not traced
+	// What Postgres knows. Each transaction loads it again in its first round trip.
+	History `owner:"store"`
 
-	MayBeEarly  bool // the next transaction must check whether the message is running on another worker, and whether its retry is due
+	// What the worker has decided and done.
+	plan            // whether and how the message runs
+	Run             // how the handler's call ended, or why there was no call
+	Outcome Outcome // what happens to the message; Conclude derives it from History and Run just before the COMMIT
+
+	// What the packages that run the message have to remember between its transactions.
+	Processing  `owner:"processor"`
+	Calling     `owner:"transact"`
+	Next        *Delivery `owner:"successors"` // the successor to which this message's transaction has passed the turn
+	LeaveWindow func()    `owner:"queue"`      // releases the slot that an external call holds in its handler's Window
+
+	span trace.Span // nil if the message is not traced
+}
+
+// Arrival is what the worker knew about a message's earlier deliveries when it arrived.
+type Arrival struct {
 	AfterCrash  bool // the message is suspected of having crashed a worker on the previous embedded server
 	WasReturned bool // this worker has returned all earlier deliveries to NATS
-	Noted       bool // this attempt has been recorded in Postgres as unfinished
-	PassedOn    bool // the delivery has moved from the queue of batches to the queue of external calls
-	WithoutRule bool // the message has a turn, but no rule limits its key
-	MustWait    bool // the message must not start, and is parked in Postgres unless it has ended
-	Alone       bool // the message needs a transaction of its own, and so a batch of its own
-	Called      bool // the handler has been called for this delivery, although the call may have been rolled back
-	AnswerRaced bool // a transaction for this delivery has been rolled back because of an answer
-	SelfAnswers bool // the handler seems to answer its own job in the worker's transaction
-	CallSize    int  // if not zero, the maximum size of a handler call that includes this message; set after such a call has failed
-	broken      int  // how many consecutive transactions lost their Postgres connection while running this delivery
-
-	// BehindSuspect is set with MustWait if another crash suspect is running. The message's next turn is then delayed, because it
-	// would otherwise keep taking the turns of the messages behind it.
-	BehindSuspect bool
-	// LeaveWindow releases the slot that an external call holds in its handler's Window. It is set by the queue.
-	LeaveWindow func()
-	// Slot is the queue's slot in which an external call runs. It is set by the goroutine that holds the slot.
-	Slot *Slot
-	// Vacate, if not nil, lets the queue start another call in place of this one, which has returned but cannot be recorded yet.
-	Vacate func()
 }
 
-// Run is the result of running a message.
-type Run struct {
-	// Finished is true if the result remains valid even if the transaction fails, in which case the handler is not
-	// called again. This applies to external calls, and to messages that are refused without calling the handler.
-	Finished  bool
-	Result    *string // the handler's result as JSON
-	Declined  bool    // the handler succeeded, but declined the request
-	TooLate   bool    // the handler was not called, because the expiry time had passed
-	Failure   error
-	Log       string  // what the handler wrote to its log
-	StoppedAt *string // the cursor that the handler saved, or nil if it saved none
-	LateError string  // the error of a call whose answer had been committed, so that the answer counts instead
+// Processing is the state that package processor keeps for a delivery.
+type Processing struct {
+	Whole       *Payload // the full payload of a message that is too large for NATS; set only while the handler is running
+	AnswerRaced bool     // a transaction for this delivery has been rolled back because of an answer
+	SelfAnswers bool     // the handler seems to answer its own job in the worker's transaction
+	Slot        *Slot    // the queue's slot in which an external call runs; set by the goroutine that holds the slot
+	Vacate      func()   // if not nil, lets the queue start another call in place of this one, which has returned but cannot be recorded yet
 }
 
-// Finish sets the final result of d's run.
-func (d *Delivery) Finish(result *string, err error) {
-	d.Finished, d.Result, d.Failure, d.TooLate = true, result, err, false
+// Calling is the state that package transact keeps for a delivery.
+type Calling struct {
+	Called   bool // the handler has been called in a transaction, although the call may have been rolled back
+	CallSize int  // if not zero, the maximum size of a handler call that includes this message; set after such a call has failed
 }
-
-// FinishWithAnswer finishes d with the result of a committed answer. If the call has failed, its error and trace are kept for the history.
-func (d *Delivery) FinishWithAnswer(result *string) {
-	if verdict.IsAttempt(d.Failure) && !d.IsRefused() {
-		d.Log, d.LateError = d.LogWithTrace(), deadletter.Text(verdict.Line(d.Failure.Error(), MaxReason))
-	}
-	d.Finish(result, nil)
-}
-
-// MaxLog is the number of bytes that are kept from the end of a log.
-const MaxLog = 16 << 10
-
-// LogWithTrace returns the handler's log followed by the trace of its failure, in a form that is valid in a Postgres text column.
-func (r *Run) LogWithTrace() string {
-	_, trace := failure.Describe(r.Failure)
-	text := r.Log + trace
-	return deadletter.Text(strings.ToValidUTF8(text[max(0, len(text)-MaxLog):], ""))
-}
-
-// Refuse makes d a dead letter without another attempt.
-func (d *Delivery) Refuse(why error) { d.Finish(nil, verdict.Refuse(why)) }
 
 // Screen finishes a new message without calling its handler in five cases: the message's external answer has already
 // arrived, the message has no attempts left, it has expired, it must wait after a crash, or the handler's circuit breaker is open.
@@ -109,7 +71,7 @@ func (d *Delivery) Screen() {
 	if d.State != New {
 		return
 	}
-	d.MayBeEarly = false // checking again later would mistake this worker's own run for that of another worker
+	d.mayBeEarly = false // checking again later would mistake this worker's own run for that of another worker
 	switch {
 	case d.Answered && d.IsUnhandled():
 		d.Refuse(fmt.Errorf("no handler for subject %s; the job has been answered, but its next step is defined by the handler: "+
@@ -119,7 +81,7 @@ func (d *Delivery) Screen() {
 	case d.Answered && d.AnswersLater() && (d.Handler.Outside || d.HadLastAttempt()):
 		d.Finish(nil, nil) // the answer is final, and an earlier call may have started the work, even on another NATS server
 	case d.ExpireIfLate():
-	case d.HasFinalAnswer():
+	case d.HasFinalAnswer:
 		d.Refuse(errors.New(verdict.Line(d.LastError, MaxReason)))
 	case d.HadLastAttempt():
 		d.Refuse(fmt.Errorf("%s failed; the last error was: %s", words.Count(int64(d.Attempt-1), "attempt", "attempts"), verdict.Line(d.LastError, MaxReason)))
@@ -147,7 +109,7 @@ func (d *Delivery) HadLastAttempt() bool {
 // LatestAttempt returns the number of the last attempt that was actually made. If d was refused or delayed because of the outcome
 // of its previous attempt, the result is the number of that previous attempt.
 func (d *Delivery) LatestAttempt() int {
-	if d.IsRefused() && d.Handler != nil && (d.HasFinalAnswer() || d.HadLastAttempt()) || errors.Is(d.Failure, ErrCrashed) {
+	if d.IsRefused() && d.Handler != nil && (d.HasFinalAnswer || d.HadLastAttempt()) || errors.Is(d.Failure, ErrCrashed) {
 		return max(d.Attempt-1, 1)
 	}
 	return d.Attempt
@@ -167,7 +129,7 @@ func (d *Delivery) MayPrefetch() bool {
 // meantime, jetbox.answer fails, which rolls back the handler's changes. Messages with a turn are excluded, because a turn can only
 // be taken when its message starts.
 func (d *Delivery) MayBeCheckedAhead() bool {
-	return d.Handler.AnswersInTransaction && !d.HasTurn() && !d.Redelivered() && !d.MustWait
+	return d.Handler.AnswersInTransaction && !d.HasTurn() && !d.Redelivered() && !d.MustWait()
 }
 
 // RunsOutside reports whether d's handler still has to be called, outside of a transaction.
@@ -184,24 +146,6 @@ func (d *Delivery) MayRunInTransaction() bool {
 // EndsWithAnswer reports whether d has an answer that finishes it without a handler call.
 func (d *Delivery) EndsWithAnswer() bool { return d.Answered && d.Handler != nil && !d.AnswersLater() }
 
-// maxBroken is how many consecutive transactions must lose their connection while running a message before the message is
-// blamed for it.
-const maxBroken = 3
-
-// CountBroken notes that a transaction lost its connection while running d.
-func (d *Delivery) CountBroken() { d.broken++ }
-
-// MarkSuspect notes that an earlier attempt at d may have crashed a worker or broken its connection.
-func (d *Delivery) MarkSuspect() { d.broken = max(d.broken, maxBroken-1) }
-
-// BreaksPostgres reports whether d is considered the cause of the lost connections.
-func (d *Delivery) BreaksPostgres() bool { return d.broken >= maxBroken }
-
-// IsSuspect reports whether d will be blamed if the worker crashes or loses its Postgres connection during d's next
-// run. A worker runs only one suspect at a time, so that a message that crashes the worker does not use up the attempts
-// of another message.
-func (d *Delivery) IsSuspect() bool { return d.broken >= maxBroken-1 }
-
 // Unaccounted reports whether an earlier delivery of d left no recorded attempt, which suggests that d may have crashed
 // a worker. Normally, this shows as a NATS delivery count that is higher than the attempt number. Two cases need checks
 // of their own, because the delivery count restarts at 1. A message that needs a turn is republished for each attempt,
@@ -209,7 +153,7 @@ func (d *Delivery) IsSuspect() bool { return d.broken >= maxBroken-1 }
 // count.
 func (d *Delivery) Unaccounted() bool {
 	return !d.WasReturned && (d.Meta.NumDelivered > uint64(d.Attempt) || d.HasTurn() && d.Redelivered()) || d.AfterCrash ||
-		d.Uncounted || d.LastKind == deadletter.Crashed
+		d.LastKind == deadletter.Suspected || d.LastKind == deadletter.Crashed && !d.HasFinalAnswer
 }
 
 // NeverCrashed reports whether it is certain that no delivery of d has crashed a worker or broken its connection to Postgres.
@@ -219,13 +163,7 @@ func (d *Delivery) NeverCrashed() bool {
 
 // OnRecord reports whether jetbox.failed_attempt may have rows for d.
 func (d *Delivery) OnRecord() bool {
-	return d.HasFailedBefore() || d.WasSnoozed || d.Uncounted || d.Noted || d.Failure != nil
-}
-
-// StandsAside reports whether d is on hold for a reason that Postgres does not track. It then returns its turn and its rate limit token,
-// and is checked again after its outcome's delay.
-func (d *Delivery) StandsAside() bool {
-	return d.BehindSuspect || d.NeedsPolling && !d.Finished
+	return d.HasFailedBefore() || d.WasSnoozed || d.LastKind == deadletter.Suspected || d.Noted || d.Failure != nil
 }
 
 // HasLostSlot reports whether another call has taken over the slot in which d, or the chain of messages that it belongs to, was running.
@@ -247,13 +185,14 @@ func (d *Delivery) Blame(err error) error {
 	return d.Handler.Judge.Blame(verdict.Attempt{Message: d.Env.ID, Number: d.Attempt, FailingFor: d.FailingFor}, err, d.Deferral)
 }
 
-// AsReceived returns a copy of d with the payload that NATS delivered. For a large message, that payload is only a
-// reference to the real payload in Postgres.
+// AsReceived returns d's message and history with the payload that NATS delivered. For a large message, that payload is
+// only a reference to the real payload in Postgres.
 func (d *Delivery) AsReceived() *Delivery {
-	plain := *d
-	plain.Whole = nil
-	return &plain
+	return &Delivery{Message: d.Message, History: d.History}
 }
+
+// Blank returns a copy of d that has only its message and its handler. Its history can be loaded while d is in use elsewhere.
+func (d *Delivery) Blank() *Delivery { return &Delivery{Message: d.Message, Handler: d.Handler} }
 
 // Attrs returns the attributes of a log line about d and err, which may be nil.
 func (d *Delivery) Attrs(err error) []slog.Attr {
@@ -272,7 +211,7 @@ func (d *Delivery) KeyOrID() string { return cmp.Or(d.Env.Key, d.Env.ID.String()
 
 // DeferIfLocked finishes d without calling the handler if the call would probably wait for a lock. It reports whether d was deferred.
 func (d *Delivery) DeferIfLocked() bool {
-	why := d.Handler.Judge.LockWaits.Defers(d.KeyOrID, d.WasDeferred)
+	why := d.Handler.Judge.LockWaits.Defers(d.KeyOrID, d.WasDeferred())
 	if why == nil || d.Called || d.Handler.Limits.expired(d.FailingFor) {
 		return false
 	}

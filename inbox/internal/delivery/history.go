@@ -7,7 +7,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
-// History is the state of a message as recorded in the inbox.
+// History is what Postgres knows about a message.
 type History struct {
 	State     State
 	Attempt   int    // the number of the next attempt, from 1
@@ -16,28 +16,30 @@ type History struct {
 	Cursor    string // the cursor that an earlier attempt saved
 	Crashes   int    // the number of crashes that have counted as attempts
 
-	LastKind  deadletter.Kind // the kind of LastError
+	LastKind  deadletter.Kind // the kind of the latest failure or deferral, or empty if there was none
 	Corrected *Payload        // the payload that an operator has corrected, or nil
 
 	FailingFor  time.Duration // the time since the message first failed or was deferred
 	FailureSpan time.Duration // the time from the first failure or deferral to the latest failed attempt
 	DueIn       time.Duration // the time until the next attempt, if the message has arrived too early
-	WasDeferred bool          // the message was deferred because its handler was busy, and no attempt has failed
 	WasSnoozed  bool          // the handler has snoozed the message before
-	Uncounted   bool          // the next attempt repeats an attempt that a crash has interrupted
 	RetriedAt   time.Time     // when an immediate retry was requested, or zero if none has been requested since the last failure or deferral
 	ResumedAt   time.Time     // when a retry was last requested for this subject and key; loaded only while a circuit breaker is open
 
 	Deferral verdict.Deferral
 
-	Answered      bool // a successful external answer arrived before the handler finished
-	Shared        bool // another consumer of the work queue may be running the message
-	HasSuccessors bool // other messages are waiting behind this message, and can run in its transaction
+	Answered       bool // a successful external answer arrived before the handler finished
+	HasFinalAnswer bool // LastError is a final failure from jetbox.answer_failed
+	Shared         bool // another consumer of the work queue may be running the message
+	HasSuccessors  bool // other messages are waiting behind this message, and can run in its transaction
 
 	BeingCancelled bool // the message is on hold because a bulk cancellation has paused its subject
 	NeedsPolling   bool // the message is on hold for a reason whose end Postgres does not announce, such as an open cancellation
 
 	Rule *Rule // the rule under which the message got its turn, or nil if this database does not know of a turn
+
+	Noted   bool    // this attempt has been recorded in Postgres as unfinished
+	Lineage *string // identifies the Postgres timeline on which the external call began; nil if answers have never been used
 }
 
 // Rule identifies one version of a rule in jetbox.subject. The zero value stands for no rule.
@@ -59,8 +61,8 @@ const (
 	OnHold                  // the message must wait, for example during a pause, so it gives up its turn and is moved to Postgres if possible
 )
 
-// HasFailedBefore reports whether the message failed or was deferred before this delivery.
-func (h *History) HasFailedBefore() bool { return h.WasDeferred || h.Attempt > 1 }
+// WasDeferred reports whether the message was deferred because its handler was busy, and no attempt has failed.
+func (h *History) WasDeferred() bool { return h.LastKind.IsDeferral() }
 
-// HasFinalAnswer reports whether the message's last error is a final failure from jetbox.answer_failed.
-func (h *History) HasFinalAnswer() bool { return h.LastKind == deadletter.Final }
+// HasFailedBefore reports whether the message failed or was deferred before this delivery.
+func (h *History) HasFailedBefore() bool { return h.WasDeferred() || h.Attempt > 1 }

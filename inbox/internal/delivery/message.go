@@ -11,14 +11,12 @@ import (
 	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
-// Message is a message as the worker received it, from the stream or from Postgres.
+// Message is a message as the worker received it, from the stream or from Postgres. It never changes.
 type Message struct {
 	Msg     jetstream.Msg
 	Meta    *jetstream.MsgMetadata
 	Env     wire.Envelope
 	Arrived time.Time
-	Began   time.Time     // when the handler was last called for this delivery; zero if it has not been called
-	Took    time.Duration // this message's share of the duration of that call
 
 	Head      *Delivery // the delivery that this one was prefetched with, or nil if it was not prefetched
 	Position  int64     // the outbox id of a prefetched message
@@ -35,19 +33,14 @@ type Payload struct {
 func From(msg jetstream.Msg, meta *jetstream.MsgMetadata) *Delivery {
 	env := wire.Decode(msg.Headers(), PlaceOf(meta))
 	env.Turn = deadletter.Text(env.Turn) // sanitized because it is passed to Postgres as text
-	return newDelivery(msg, meta, env)
+	d := newDelivery(Message{Msg: msg, Meta: meta, Env: env}, nil)
+	d.withoutRule = d.HasTurn() && msg.Headers().Get(wire.NoRuleHeader) != ""
+	return d
 }
 
-func newDelivery(msg jetstream.Msg, meta *jetstream.MsgMetadata, env wire.Envelope) *Delivery {
-	return &Delivery{Message: Message{Msg: msg, Meta: meta, Env: env, Arrived: time.Now()}, History: History{Attempt: 1}}
-}
-
-// NoteCall records that a call for ds, which began at the given time, has just ended.
-func NoteCall(ds []*Delivery, began time.Time) {
-	took := time.Since(began) / time.Duration(len(ds))
-	for _, d := range ds {
-		d.Began, d.Took = began, took
-	}
+func newDelivery(m Message, lineage *string) *Delivery {
+	m.Arrived = time.Now()
+	return &Delivery{Message: m, History: History{Attempt: 1, Lineage: lineage}}
 }
 
 // PlaceOf returns an ID for a message that was published without one. The ID is derived from the message's position in

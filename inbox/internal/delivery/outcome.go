@@ -122,7 +122,7 @@ func reasonToGiveUp(h *History, failure error, l Limits) error {
 	case verdict.Is[verdict.Snooze](failure), errors.Is(failure, ErrCrashed):
 	case h.Attempt >= l.MaxAttempts && !verdict.Is[*verdict.BusyError](failure):
 		return fmt.Errorf("attempt %d of %d failed: %w", h.Attempt, max(h.Attempt, l.MaxAttempts), failure)
-	case l.expired(h.FailingFor) && h.WasDeferred && verdict.Is[*verdict.BusyError](failure):
+	case l.expired(h.FailingFor) && h.WasDeferred() && verdict.Is[*verdict.BusyError](failure):
 		return fmt.Errorf("the handler was still busy after %s: %w", words.Span(l.GiveUpAfter), failure)
 	case l.expired(h.FailingFor):
 		return fmt.Errorf("attempt %d failed, and the message has been failing for %s: %w", h.Attempt, words.Span(h.FailingFor), failure)
@@ -149,7 +149,7 @@ func (d *Delivery) Conclude() {
 	if k := d.Outcome.Kind; k == Retry || k == Deferred || k == Snoozed {
 		d.wakeAtExpiry()
 	}
-	if d.BehindSuspect { // only one of the waiting suspects can run next, so spread them out
+	if d.hold == heldBySuspect { // only one of the waiting suspects can run next, so spread them out
 		d.Outcome.Delay = AskAgain + rand.N(LongDelay)
 	}
 }

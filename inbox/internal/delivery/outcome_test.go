@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
 func TestDecide_MapsHistoryAndRunToOneOutcome(t *testing.T) {
@@ -41,7 +42,7 @@ func TestDecide_MapsHistoryAndRunToOneOutcome(t *testing.T) {
 		"failure just before the limit": {History{Attempt: 9, FailingFor: 59 * time.Minute}, failed, hour, Retry, time.Minute, ""},
 		"failure after the limit":       {History{Attempt: 9, FailingFor: 2 * time.Hour}, failed, hour, Dead, 0, "attempt 9 failed, and the message has been failing for 2 h: broken"},
 		"busy just before the limit":    {History{Attempt: 1, FailingFor: time.Hour - time.Second}, busy, hour, Deferred, time.Second, ""},
-		"busy after the limit":          {History{Attempt: 1, WasDeferred: true, FailingFor: 2 * time.Hour}, busy, hour, Dead, 0, "the handler was still busy after 1 h: broken"},
+		"busy after the limit":          {History{Attempt: 1, LastKind: deadletter.Deferred, FailingFor: 2 * time.Hour}, busy, hour, Dead, 0, "the handler was still busy after 1 h: broken"},
 		"done meanwhile":                {History{State: Done}, failed, three, Duplicate, 0, ""},
 		"dead meanwhile":                {History{State: DeadLetter}, Run{}, three, AlreadyDead, 0, ""},
 		"waiting in Postgres":           {History{State: Parked}, Run{}, three, Superseded, 0, ""},

@@ -21,11 +21,23 @@ type Stored struct {
 	ContentType      string
 }
 
-// Delivery returns a Delivery for a message that was read from Postgres instead of NATS. A prefetched message has no
-// turn of its own, so the argument turn is then the turn of the message that it was prefetched with.
-func (s *Stored) Delivery(meta *jetstream.MsgMetadata, turn string) (*Delivery, error) {
+// Postponed returns a Delivery for a message that was read from jetbox.postponed.
+func (s *Stored) Postponed(meta *jetstream.MsgMetadata) (*Delivery, error) {
+	return s.delivery(Message{Meta: meta, Postponed: true}, "", nil)
+}
+
+// Behind returns a Delivery for a successor of head. It has no turn of its own, so it uses the turn of head. If it is an external call,
+// it starts without a check of its own, and so inherits the lineage too.
+func (s *Stored) Behind(head *Delivery, position int64) (*Delivery, error) {
+	meta := &jetstream.MsgMetadata{Stream: head.Meta.Stream, Consumer: head.Meta.Consumer, Timestamp: head.Meta.Timestamp, NumDelivered: 1}
+	return s.delivery(Message{Meta: meta, Head: head, Position: position}, head.Env.Turn, head.Lineage)
+}
+
+// delivery completes m with the columns of s.
+func (s *Stored) delivery(m Message, turn string, lineage *string) (*Delivery, error) {
 	msg := &kept{subject: s.Subject, data: s.PayloadBytes}
-	d := newDelivery(msg, meta, wire.Envelope{ID: s.MessageID, Turn: turn, Key: s.Key, ContentType: s.ContentType, Headers: nats.Header{}})
+	m.Msg, m.Env = msg, wire.Envelope{ID: s.MessageID, Turn: turn, Key: s.Key, ContentType: s.ContentType, Headers: nats.Header{}}
+	d := newDelivery(m, lineage)
 	if s.Payload != nil {
 		msg.data = []byte(*s.Payload)
 	} else if s.ContentType == "" {

@@ -34,7 +34,6 @@ func (p *Processor) runChain(ctx context.Context, first *delivery.Delivery) erro
 func (p *Processor) followChain(ctx context.Context, first *delivery.Delivery) error {
 	last := first
 	for d := first.Next; d != nil; d = d.Next {
-		d.Lineage = first.Lineage
 		if err := p.runAlone(ctx, d); err != nil {
 			p.releaseTurn(ctx, first)
 			return err
@@ -72,7 +71,7 @@ func (p *Processor) cleanUp(ctx context.Context, queue func(*pgx.Batch)) error {
 func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 	if d.IsSuspect() {
 		if err := p.Suspect.acquire(p.Open); errors.Is(err, errOtherSuspect) && d.HasTurn() && d.Head == nil && !d.Finished {
-			d.MustWait, d.BehindSuspect = true, true // return the turn, so that other messages can use it
+			d.HoldBehindSuspect() // return the turn, so that other messages can use it
 			return p.settleAlone(ctx, d)
 		} else if err != nil {
 			return err
@@ -111,7 +110,6 @@ func (p *Processor) noteAttempt(ctx context.Context, d *delivery.Delivery) error
 		return verdict.AsOutage(err)
 	})
 	if err == nil {
-		d.Noted = true
 		p.Postgres.NoteOutage(nil)
 	}
 	return err
@@ -222,7 +220,7 @@ func (p *Processor) trySettleAlone(ctx context.Context, d *delivery.Delivery) er
 		case ok && o.Local && !d.Finished: // retrying here would block the rest of the batch
 			d.Finish(nil, d.Handler.Judge.Defer(err, d.FailingFor))
 			if err = p.transactAlone(ctx, d); err != nil {
-				d.Finished, d.Failure = false, nil // Postgres is failing after all, so run the handler again after the outage
+				d.Reopen() // Postgres is failing after all, so run the handler again after the outage
 			}
 			return err
 		case ok && (d.Finished || !o.Blames || !d.BreaksPostgres()):

@@ -61,9 +61,9 @@ func (c *Caller) Run(ctx context.Context, slot *delivery.Slot) {
 			slot.Leave()
 		}
 		switch {
-		case d.Handler.Skips.Prevail() && !d.PassedOn && !d.WithoutRule && c.Open.Err() == nil:
+		case d.Handler.Skips.Prevail() && !d.WasPassedOn() && !d.IsWithoutRule() && c.Open.Err() == nil:
 			// The message will probably be skipped, and skipping is cheaper in a batch. If the message has to run after
-			// all, the batch processor returns it to the queue of external calls. Messages marked WithoutRule are excluded,
+			// all, the batch processor returns it to the queue of external calls. Messages without a rule are excluded,
 			// because this detour would reorder the messages of a resumed key.
 			d.Slot, d.Vacate = nil, nil
 			c.batches.Put(d)
@@ -74,9 +74,9 @@ func (c *Caller) Run(ctx context.Context, slot *delivery.Slot) {
 		case !c.mayStart(ctx, d):
 			_, _, err := c.process(ctx, batch) // a single message is never left unstarted
 			c.finish(ctx, batch, err)
-		case d.Rule != nil && d.Rule.Pattern == "" && d.Env.Key != "" && !d.WithoutRule: // the relay had not yet noticed that the rule was removed
+		case d.Rule != nil && d.Rule.Pattern == "" && d.Env.Key != "" && !d.IsWithoutRule(): // the relay had not yet noticed that the rule was removed
 			c.finish(ctx, batch, nil)
-			d.WithoutRule, d.MayBeEarly = true, true // the queue must serialize the message with other messages that have the same key
+			d.DropRule() // the queue must serialize the message with other messages that have the same key
 			c.Queue.Put(d)
 		case d.HasTurn(), d.IsLarge(), d.IsSuspect(), d.Unaccounted(), c.Postgres.MayRejectWrites():
 			c.finish(ctx, batch, c.runChain(ctx, d))

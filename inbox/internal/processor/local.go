@@ -31,7 +31,7 @@ func RunIn(ctx context.Context, tx pgx.Tx, inbox store.Store, d *delivery.Delive
 	if err := tx.SendBatch(ctx, &first).Close(); err != nil {
 		return fmt.Errorf("check the inbox: %w", err)
 	}
-	d.FailingFor = failingFor
+	store.AssumeFailingFor(d, failingFor)
 
 	d.Screen()
 	if err := transact.RunIn(ctx, tx, d); err != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
@@ -73,6 +74,6 @@ func (l *lookahead) apply(d *delivery.Delivery) bool {
 	if found == nil || !found.RunsOutside() || found.OnRecord() || time.Since(l.loadedAt) > aheadValid {
 		return false
 	}
-	d.History, d.Lineage = found.History, found.Lineage
+	store.AdoptHistory(d, found)
 	return true
 }

@@ -24,7 +24,7 @@ func TestLookahead_ReplacesOneCheckOfAFirstAttemptFor100ms(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			h := &delivery.Handler{Outside: true, AnswersInTransaction: true}
 			d := &delivery.Delivery{Handler: h, Message: delivery.Message{Meta: &jetstream.MsgMetadata{NumDelivered: 1}}}
-			loaded := &delivery.Delivery{Handler: h, History: delivery.History{Attempt: 1}, Lineage: new("timeline")}
+			loaded := &delivery.Delivery{Handler: h, History: delivery.History{Attempt: 1, Lineage: new("timeline")}}
 			l := lookahead{copies: map[*delivery.Delivery]*delivery.Delivery{d: loaded}, loadedAt: time.Now()}
 			change(d, loaded)
 			if got, want := l.apply(d), name == "valid"; got != want || (d.History == loaded.History && d.Lineage != nil) != want {

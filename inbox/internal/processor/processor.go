@@ -75,7 +75,7 @@ func (p *Processor) Run(ctx context.Context) {
 // cancellationDelay slows the worker down while a bulk cancellation has paused the messages of batch. Moving a whole backlog to
 // Postgres would compete with the cancellation, and the messages can be skipped much faster once the cancellation has committed.
 func cancellationDelay(batch []*delivery.Delivery) time.Duration {
-	n := len(delivery.Those(batch, func(d *delivery.Delivery) bool { return !d.PassedOn && d.BeingCancelled }))
+	n := len(delivery.Those(batch, func(d *delivery.Delivery) bool { return !d.WasPassedOn() && d.BeingCancelled }))
 	return min(time.Duration(n)*5*time.Millisecond, 2*time.Second)
 }
 
@@ -123,7 +123,7 @@ func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) (ow
 		return batch, nil, transact.ErrHalt
 	}
 	first := batch[0]
-	if len(batch) == 1 && first.Alone && p.Outside != nil {
+	if len(batch) == 1 && first.IsIsolated() && p.Outside != nil {
 		return batch, nil, p.runOwn(ctx, first)
 	}
 	distinct, _ := p.Successors.LeaveRoom(withoutCopies(batch))
@@ -134,9 +134,7 @@ func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) (ow
 		return own, nil, err
 	case err != nil:
 		p.Metrics.Rollbacks.Inc()
-		for _, d := range r.started {
-			d.Alone, d.Called = true, d.Called && store.MissedAnswer(err) // a message that was called is checked for an answer again
-		}
+		transact.RetryAlone(r.started, err)
 		r.started = nil
 	}
 	unstarted = delivery.Without(own, r.started)
@@ -166,7 +164,7 @@ func (p *Processor) runOwn(ctx context.Context, d *delivery.Delivery) error {
 	if p.Outside == nil || !d.RunsOutside() {
 		return p.runChain(ctx, d)
 	}
-	d.Alone, d.PassedOn, d.MayBeEarly = false, true, true // another copy may start while this one is queued
+	d.PassOn()
 	p.Outside.Put(d)
 	return nil
 }
@@ -174,7 +172,7 @@ func (p *Processor) runOwn(ctx context.Context, d *delivery.Delivery) error {
 // postpone returns the unsettled deliveries of batch to NATS: immediately if the worker is stopping, and otherwise with
 // a delay.
 func (p *Processor) postpone(ctx context.Context, batch []*delivery.Delivery, err error) {
-	batch = delivery.Those(batch, func(d *delivery.Delivery) bool { return p.Outside == nil || !d.PassedOn })
+	batch = delivery.Those(batch, func(d *delivery.Delivery) bool { return p.Outside == nil || !d.WasPassedOn() })
 	if p.Open.Err() != nil {
 		if p.Postgres.HasFailed() && !errors.Is(err, errInterrupted) && len(batch) == 1 && batch[0].Finished && batch[0].Failure == nil {
 			p.Log.LogAttrs(ctx, slog.LevelWarn, "Postgres was unavailable during the shutdown, so a finished call could not be recorded and will be repeated", batch[0].Attrs(err)...)

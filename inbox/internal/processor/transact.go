@@ -40,9 +40,7 @@ func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*deli
 	if err != nil {
 		return r, err
 	}
-	for _, d := range ds {
-		d.Next = nil
-	}
+	successors.ForgetPassedTurns(ds)
 	start := time.Now()
 	t.OnSlowCall = func() { r.returned = append(r.returned, p.freeOthers(ctx, t, start)...) }
 	var s *settlement

@@ -28,7 +28,7 @@ func (b *batch) hasRoomFor(d *delivery.Delivery) bool {
 	switch {
 	case len(b.ds) == 0:
 		return true
-	case b.alone, d.Alone, len(b.ds) >= b.limit, b.bytes >= 4<<20, b.work >= soon:
+	case b.alone, d.IsIsolated(), len(b.ds) >= b.limit, b.bytes >= 4<<20, b.work >= soon:
 		return false
 	}
 	return !callsGoTx(d) || b.goTx < delivery.MaxSavepoints && duration(d) <= slowGoTx && b.work < goTxWork
@@ -46,7 +46,7 @@ func (b *batch) add(d *delivery.Delivery) {
 
 // runsAlone reports whether d will probably not share its transaction.
 func runsAlone(d *delivery.Delivery) bool {
-	return d.Alone || isCalled(d) && d.Handler.NeedsOwnTransaction()
+	return d.IsIsolated() || isCalled(d) && d.Handler.NeedsOwnTransaction()
 }
 
 // callsGoTx reports whether d will probably be passed to a Go handler in the batch's transaction. No other message with its key may

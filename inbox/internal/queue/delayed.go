@@ -36,7 +36,7 @@ func (q *Queue) Delayed(atLeast time.Duration) (copies []*delivery.Delivery) {
 	for _, c := range q.chains() {
 		for _, d := range c.ds {
 			if time.Since(d.Arrived) >= atLeast && c.canLeave(d) {
-				copies = append(copies, &delivery.Delivery{Message: d.Message, Handler: d.Handler})
+				copies = append(copies, d.Blank())
 			}
 		}
 	}
@@ -50,13 +50,13 @@ func (q *Queue) Upcoming(n int) map[*delivery.Delivery]*delivery.Delivery {
 	defer q.mu.Unlock()
 	for _, c := range q.line[:min(n, len(q.line))] {
 		if d := c.ds[0]; d.MayBeCheckedAhead() {
-			copies[d] = &delivery.Delivery{Message: d.Message, Handler: d.Handler}
+			copies[d] = d.Blank()
 		}
 	}
 	return copies
 }
 
-// Remove removes and returns the deliveries with the given IDs that are still waiting, and marks them with MustWait.
+// Remove removes and returns the deliveries with the given IDs that are still waiting, and puts them on hold.
 func (q *Queue) Remove(ids map[uuid.UUID]bool) (removed []*delivery.Delivery) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -68,7 +68,8 @@ func (q *Queue) Remove(ids map[uuid.UUID]bool) (removed []*delivery.Delivery) {
 			if !c.isRunning() {
 				q.waiting--
 			}
-			d.MustWait, removed = true, append(removed, d)
+			d.Hold()
+			removed = append(removed, d)
 			return true
 		})
 	}
@@ -79,7 +80,7 @@ func (q *Queue) Remove(ids map[uuid.UUID]bool) (removed []*delivery.Delivery) {
 }
 
 // YieldTurns returns the IDs of the messages that hold a turn while they wait for a slow message with the same key on another subject.
-// It marks their deliveries with MustWait, so the caller can let other messages use these turns.
+// It puts their deliveries on hold, so the caller can let other messages use these turns.
 func (q *Queue) YieldTurns() (ids []uuid.UUID) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -88,10 +89,11 @@ func (q *Queue) YieldTurns() (ids []uuid.UUID) {
 			continue
 		}
 		ds := delivery.Those(c.ds, func(d *delivery.Delivery) bool {
-			return d.HasTurn() && !d.WithoutRule && !d.Finished && !slices.ContainsFunc(c.running, func(o *delivery.Delivery) bool { return o.Subject() == d.Subject() })
+			return d.HasTurn() && !d.IsWithoutRule() && !d.Finished && !slices.ContainsFunc(c.running, func(o *delivery.Delivery) bool { return o.Subject() == d.Subject() })
 		})
 		for _, d := range ds[:min(len(ds), mostYielded)] {
-			d.MustWait, ids = true, append(ids, d.Env.ID)
+			d.Hold()
+			ids = append(ids, d.Env.ID)
 		}
 	}
 	return ids

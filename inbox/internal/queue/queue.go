@@ -74,7 +74,7 @@ func (q *Queue) Wake() {
 // ordering and the limits of its subject, so the call waits only for other deliveries of the same message. So does a call
 // without a key.
 func keyOf(d *delivery.Delivery) string {
-	if d.Handler != nil && d.Handler.Outside && (d.HasTurn() && !d.WithoutRule || d.Env.Key == "") {
+	if d.Handler != nil && d.Handler.Outside && (d.HasTurn() && !d.IsWithoutRule() || d.Env.Key == "") {
 		// The prefix prevents collisions with message keys, which never contain control characters.
 		return "\x00" + string(d.Env.ID[:])
 	}

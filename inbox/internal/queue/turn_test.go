@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 )
@@ -15,11 +16,8 @@ func TestQueue_RunsExternalCallsOfOneKeyConcurrentlyIfTheyHaveTheirTurn(t *testi
 	synctest.Test(t, func(t *testing.T) {
 		q := New(8, 1)
 		put := func(id uuid.UUID, turn string) {
-			d, err := (&delivery.Stored{MessageID: id, Key: "tenant"}).Delivery(nil, turn)
-			if err != nil {
-				t.Fatal(err)
-			}
-			d.Handler = &delivery.Handler{Outside: true}
+			d := delivery.Local(&nats.Msg{}, "w")
+			d.Env.ID, d.Env.Key, d.Env.Turn, d.Handler = id, "tenant", turn, &delivery.Handler{Outside: true}
 			q.Put(d)
 		}
 		twice := uuid.New()

@@ -54,7 +54,7 @@ func (s Store) EarlyAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
 	var text string
 	Ask(b, ds, func(d *delivery.Delivery) {
 		if text != "" {
-			d.Failure = verdict.Permanent(errors.New(verdict.Line(text, delivery.MaxReason)))
+			d.Fail(verdict.Permanent(errors.New(verdict.Line(text, delivery.MaxReason))))
 		} else if d.Handler.Outside || d.IsLastAttempt() {
 			d.FinishWithAnswer(nil)
 		}
@@ -74,7 +74,8 @@ func (s Store) EarlyResults(b *pgx.Batch, ds []*delivery.Delivery, mustLock bool
 	}
 	Ask(b, ds, func(d *delivery.Delivery) {
 		d.FinishWithAnswer(result)
-		d.Declined, d.Answered = declined, true
+		d.SetDeclined(declined)
+		d.Answered = true
 	}, []any{&result, &declined}, earlyResultsSQL, s.Consumer, delivery.IDs(ds))
 }
 
@@ -83,8 +84,10 @@ func (s Store) EarlyResults(b *pgx.Batch, ds []*delivery.Delivery, mustLock bool
 func (s Store) OwnResults(b *pgx.Batch, ds []*delivery.Delivery) {
 	var result *string
 	var declined bool
-	Ask(b, ds, func(d *delivery.Delivery) { d.Result, d.Declined = result, declined },
-		[]any{&result, &declined}, earlyResultsSQL, s.Consumer, delivery.IDs(ds))
+	Ask(b, ds, func(d *delivery.Delivery) {
+		d.Succeed(result)
+		d.SetDeclined(declined)
+	}, []any{&result, &declined}, earlyResultsSQL, s.Consumer, delivery.IDs(ds))
 }
 
 const excludeAnswersSQL = `SELECT jetbox.exclude_answers($1, $2, $3)`
@@ -119,7 +122,7 @@ const forgetAnswersSQL = `SELECT jetbox.forget_answers($1, $2)`
 func (s Store) ForgetAnswers(b *pgx.Batch, done, dead []*delivery.Delivery) {
 	ds := slices.Concat(
 		delivery.Those(done, func(d *delivery.Delivery) bool { return d.Answered || d.SelfAnswers }),
-		delivery.Those(dead, func(d *delivery.Delivery) bool { return d.HasFinalAnswer() && !d.Answered }))
+		delivery.Those(dead, func(d *delivery.Delivery) bool { return d.HasFinalAnswer && !d.Answered }))
 	if len(ds) > 0 {
 		b.Queue(forgetAnswersSQL, s.Consumer, delivery.IDs(ds))
 	}

@@ -33,8 +33,10 @@ func (s Store) RecordStart(ctx context.Context, db database.DB, d *delivery.Deli
 	if d.IsSuspect() {
 		kind, text = deadletter.Crashed, deadletter.Unfinished
 	}
-	return database.ExecTx(ctx, db, "record the attempt", attemptsSQL, s.Consumer, ids, []int{d.Attempt}, []string{text}, []*time.Duration{nil},
+	err := database.ExecTx(ctx, db, "record the attempt", attemptsSQL, s.Consumer, ids, []int{d.Attempt}, []string{text}, []*time.Duration{nil},
 		[]string{""}, []string{deadletter.Text(d.Subject())}, []bool{false}, []string{""}, []string{string(kind)})
+	d.Noted = d.Noted || err == nil
+	return err
 }
 
 const (

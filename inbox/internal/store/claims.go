@@ -8,7 +8,7 @@ import (
 
 // needsClaim reports whether d's external call must wait if another copy of its message is starting the same call, or if an
 // uncommitted transaction has answered the message.
-func needsClaim(d *delivery.Delivery) bool { return d.MayBeEarly && !d.MustWait }
+func needsClaim(d *delivery.Delivery) bool { return d.MayBeEarly() && !d.MustWait() }
 
 const releaseClaimsSQL = `
 UPDATE jetbox.failed_attempt SET claimed_by = NULL WHERE ctid = ANY (ARRAY (

@@ -8,8 +8,6 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
-	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/tables/deadletter"
 )
 
@@ -76,48 +74,4 @@ func (f *facts) merge(rows pgx.Rows) error {
 		}
 	}
 	return rows.Scan(targets...)
-}
-
-// resetHistory clears the history of d before it is loaded again. If the current attempt was recorded before it
-// started, resetHistory keeps what is known about the earlier attempts. Reloading that information would give a wrong
-// result, because the inbox would report the current attempt as a failed one.
-func resetHistory(d *delivery.Delivery) {
-	h := delivery.History{Attempt: 1}
-	if d.Noted {
-		h = delivery.History{
-			Attempt: d.Attempt, Scheduled: d.Scheduled, LastError: d.LastError, LastKind: d.LastKind, FailingFor: d.FailingFor,
-			FailureSpan: d.FailureSpan, WasDeferred: d.WasDeferred, RetriedAt: d.RetriedAt, Deferral: d.Deferral,
-		}
-	}
-	d.History = h
-}
-
-// addTo adds the facts that d needs for its next attempt to its history.
-func (f *facts) addTo(d *delivery.Delivery) {
-	d.Crashes, d.WasSnoozed, d.Cursor, d.Answered, d.Shared = f.Crashes, f.WasSnoozed, f.Cursor, f.IsAnswered, f.IsShared
-	if f.LastKind != "" && !d.Noted {
-		d.Attempt, d.LastKind, d.LastError, d.WasDeferred = f.LastAttempt+1, f.LastKind, f.LastError, f.LastKind.IsDeferral()
-		d.FailingFor, d.FailureSpan = f.FailingFor, f.FailureSpan
-		if f.LastKind.IsSuspect() {
-			d.MarkSuspect()
-		}
-		if d.Uncounted = f.LastKind == deadletter.Suspected; d.Uncounted {
-			d.Attempt, d.FailureSpan = f.LastAttempt, 0
-		}
-	}
-	if f.FinalError != nil {
-		d.LastKind, d.LastError = deadletter.Final, *f.FinalError
-	}
-	if f.ScheduledAfter != nil {
-		d.Scheduled = *f.ScheduledAfter + 1
-	}
-	if f.RetriedAgo != nil {
-		d.RetriedAt = time.Now().Add(-*f.RetriedAgo)
-	}
-	if f.DeferredAgo != nil {
-		d.Deferral = verdict.Deferral{At: time.Now().Add(-*f.DeferredAgo), Error: f.DeferralError}
-	}
-	if f.CorrectedBody != nil {
-		d.Corrected = &delivery.Payload{Body: []byte(*f.CorrectedBody), ContentType: f.CorrectedContentType}
-	}
 }

@@ -20,7 +20,7 @@ func (s Store) Load(b *pgx.Batch, ds []*delivery.Delivery) {
 	l.dropEarlierTurns(b)
 	l.findHandlers(b)
 	l.calling = delivery.Those(ds, (*delivery.Delivery).RunsOutside)
-	l.read(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly }))
+	l.read(b, delivery.Those(ds, (*delivery.Delivery).MayBeEarly))
 }
 
 // Peek is like Load, but does not take any turns. It is for messages that are prefetched from Postgres and so have no turn of their own,

@@ -49,7 +49,7 @@ func TestDelivery_CountsACrashOnlyIfItWasAlreadyASuspect(t *testing.T) {
 		attempt       int
 		suspect, last bool
 	}{deadletter.Suspected: {1, true, false}, deadletter.Crashed: {2, true, true}, deadletter.Failed: {2, false, true}} {
-		d := delivery.Delivery{AfterCrash: true, Handler: &delivery.Handler{Limits: delivery.Limits{MaxAttempts: 1}}}
+		d := delivery.Delivery{Arrival: delivery.Arrival{AfterCrash: true}, Handler: &delivery.Handler{Limits: delivery.Limits{MaxAttempts: 1}}}
 		(&facts{LastKind: kind, LastAttempt: 1, LastError: deadletter.Unfinished}).addTo(&d)
 		if d.Attempt != want.attempt || d.IsSuspect() != want.suspect || d.HadLastAttempt() != want.last {
 			t.Errorf("after %q: attempt %d, IsSuspect = %t, HadLastAttempt = %t, want %+v", kind, d.Attempt, d.IsSuspect(), d.HadLastAttempt(), want)

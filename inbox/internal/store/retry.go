@@ -105,11 +105,10 @@ func (s Store) TakePostponed(ctx context.Context, db database.DB, handled []stri
 		p := &found[i]
 		meta := &jetstream.MsgMetadata{Stream: p.Stream, Consumer: s.Consumer, Timestamp: p.StoredAt, NumDelivered: 2}
 		meta.Sequence.Stream = p.StreamSeq
-		d, err := p.Delivery(meta, "")
+		d, err := p.Postponed(meta)
 		if err != nil {
 			return nil, fmt.Errorf("fetch postponed jobs: %w", err)
 		}
-		d.Postponed = true
 		ds = append(ds, d)
 	}
 	return ds, err

@@ -26,7 +26,7 @@ func (l *load) decide(d *delivery.Delivery, f *findings) {
 		d.State = delivery.Parked
 	case f.IsRunning, f.IsClaimed, f.handledElsewhere, isEarly:
 		d.State, d.DueIn = delivery.NotNow, dueIn
-	case f.awaitsHandler, d.MustWait:
+	case f.awaitsHandler, d.MustWait():
 		d.State = delivery.OnHold
 	case l.Worker == nil, needsOnlyRecording(d):
 		d.State = delivery.New // the remaining reasons only keep a worker from calling the handler

@@ -6,7 +6,7 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
-	"github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
@@ -27,10 +27,8 @@ func TestSuccessors_AreNotPrefetchedWhileTheConsumerIsPaused(t *testing.T) {
 				VALUES (1, $1, 'jobs.a', 'k', 'jobs.a', '1', now(), now(), (SELECT version FROM jetbox.subject WHERE pattern = 'jobs.a')),
 					(2, jetbox.uuidv7(), 'jobs.a', 'k', 'jobs.a', '2', now(), NULL, 0)`, id)
 			testenv.Exec(t, db, `DELETE FROM jetbox.rule_change`) // as the relay does before it gives a turn
-			head, err := (&delivery.Stored{MessageID: id, Subject: "jobs.a"}).Delivery(&jetstream.MsgMetadata{}, "given")
-			if err != nil {
-				t.Fatal(err)
-			}
+			head := delivery.Local(&nats.Msg{Subject: "jobs.a"}, "w")
+			head.Env.ID, head.Env.Turn = id, "given"
 			head.Handler = &delivery.Handler{Subject: "jobs.a", Speed: &delivery.Speed{}, Limits: delivery.Limits{MaxAttempts: 1, Timeout: time.Minute}}
 			head.HasSuccessors = true
 			s := &Successors{
@@ -38,7 +36,7 @@ func TestSuccessors_AreNotPrefetchedWhileTheConsumerIsPaused(t *testing.T) {
 				Stream: "JOBS", FilterSubjects: []string{"jobs.a"}, BatchSize: 10,
 			}
 			var prefetched []*delivery.Delivery
-			err = pgx.BeginFunc(t.Context(), db, func(tx pgx.Tx) (err error) {
+			err := pgx.BeginFunc(t.Context(), db, func(tx pgx.Tx) (err error) {
 				if prefetched, _, err = s.TakeAlong(t.Context(), tx, []*delivery.Delivery{head}); err != nil {
 					return err
 				}

@@ -17,7 +17,6 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
@@ -120,11 +119,10 @@ func runnable(behind []*delivery.Delivery) (along, settled []*delivery.Delivery)
 
 // follow returns the Delivery for a successor of head.
 func (s *Successors) follow(head *delivery.Delivery, w *successor) (*delivery.Delivery, error) {
-	d, err := w.Delivery(&jetstream.MsgMetadata{Stream: head.Meta.Stream, Consumer: head.Meta.Consumer, Timestamp: head.Meta.Timestamp, NumDelivered: 1}, head.Env.Turn)
+	d, err := w.Behind(head, w.ID)
 	if err != nil {
 		return nil, err
 	}
-	d.Head, d.Position = head, w.ID
 	s.Admission.Admit(d)
 	return d, nil
 }
@@ -170,6 +168,13 @@ func (s *Successors) PassTurn(b *pgx.Batch, d *delivery.Delivery) bool {
 		return err
 	})
 	return true
+}
+
+// ForgetPassedTurns is called when a transaction for ds begins. An earlier transaction may have passed on their turns and then failed.
+func ForgetPassedTurns(ds []*delivery.Delivery) {
+	for _, d := range ds {
+		d.Next = nil
+	}
 }
 
 const partRunSQL = `SELECT jetbox.part_run($1, 100)`

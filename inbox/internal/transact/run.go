@@ -12,6 +12,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/isolation"
+	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 )
 
@@ -47,7 +48,7 @@ func (t *Transaction) admit(ds []*delivery.Delivery) []*delivery.Delivery {
 	for _, d := range ds {
 		switch {
 		case d.Head != nil && slices.ContainsFunc(t.failed, func(f *delivery.Delivery) bool {
-			return f.Position < d.Position && (d.Env.Key != "" && f.Env.Key == d.Env.Key || f.Alone && cmp.Or(f.Head, f) == d.Head)
+			return f.Position < d.Position && (d.Env.Key != "" && f.Env.Key == d.Env.Key || f.IsIsolated() && cmp.Or(f.Head, f) == d.Head)
 		}):
 		case d.ExpireIfLate(), d.DeferIfLocked():
 			t.finish(d)
@@ -99,8 +100,8 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) error {
 	}
 	t.hasEffects = true
 	for i, result := range results {
-		// Clear any failure left over from a transaction that was rolled back.
-		ds[i].Result, ds[i].Failure, ds[i].Called = result, nil, true
+		ds[i].Succeed(result) // this clears any failure left over from a transaction that was rolled back
+		ds[i].Called = true
 		t.finish(ds[i])
 	}
 	t.callNext(ds[len(results):])
@@ -168,7 +169,7 @@ func (t *Transaction) undoCall(ctx context.Context, tx *savepointTx, ds []*deliv
 		t.progressed = progressed
 		t.callNext(aroundFailure(ds, i)...)
 	default:
-		d.Failure = d.Blame(err)
+		d.Fail(d.Blame(err))
 		t.finish(d)
 		t.callNext(aroundFailure(ds, i)...)
 	}
@@ -193,9 +194,17 @@ func aroundFailure(ds []*delivery.Delivery, i int) [][]*delivery.Delivery {
 func (t *Transaction) isolate(ds ...*delivery.Delivery) {
 	t.progressed, t.failed = true, append(t.failed, ds...)
 	for _, d := range ds {
-		if d.Alone = true; d.Head == nil {
+		if d.Isolate(); d.Head == nil {
 			t.Unstarted = append(t.Unstarted, d)
 		}
+	}
+}
+
+// RetryAlone gives each of ds a transaction of its own, after their shared transaction has failed with err.
+func RetryAlone(ds []*delivery.Delivery, err error) {
+	for _, d := range ds {
+		d.Isolate()
+		d.Called = d.Called && store.MissedAnswer(err) // a message that was called is checked for an answer again
 	}
 }
 

@@ -205,7 +205,8 @@ func (t *Transaction) Triage(ds []*delivery.Delivery) (todo []*delivery.Delivery
 		case d.State != delivery.New, d.Finished:
 			t.finish(d)
 		case t.Mode == Shared && (d.MustRunAlone() || t.shared && h.NeedsOwnTransaction()):
-			d.Alone, t.Unstarted = true, append(t.Unstarted, d)
+			d.Isolate()
+			t.Unstarted = append(t.Unstarted, d)
 		case isClosed || hasKey && h.IsGoTx():
 			closed[d.Env.Key], t.Unstarted = true, append(t.Unstarted, d)
 		default:
