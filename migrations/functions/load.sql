@@ -8,8 +8,8 @@
 --   claims     the messages whose external call needs a claim, with the stream sequence of each in copies (see claim_retries)
 --   for_calls  true if external calls are about to start
 --
--- The order of the queries matters, because each has its own snapshot. Whatever a transaction in progress could still change is read
--- before the place where it will record its result. In the opposite order, a commit between the two queries would hide it from both.
+-- The order of the queries matters, because each has its own snapshot. Work in progress, such as a running call or an open cancellation, is
+-- read before the tables in which its result is recorded. In the opposite order, work that ends between the two queries would be missed by both.
 --
 -- This function runs for every job, and starting a query costs more than running it. Most messages are new, so the function checks in a
 -- single statement which of its queries might return rows, and skips the others.
