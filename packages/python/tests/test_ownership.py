@@ -238,8 +238,10 @@ class AsyncScopedSessionTests(unittest.IsolatedAsyncioTestCase):
             await asyncio.gather(*(pay(id, len(ids) - i, rolls_back and i == 0) for i, id in enumerate(ids)))
 
         insert = text("INSERT INTO effect (step, n) SELECT :step, 0 FROM generate_series(1, 20) RETURNING id")
-        ids = list(await scoped.scalars(insert, {"step": step}))
-        job_ids = [await pay_all.aenqueue(scoped(), ids, rolls_back) for rolls_back in (False, True)]
+        job_ids = []
+        for rolls_back in (False, True):  # the jobs could deadlock if they shared their rows
+            ids = list(await scoped.scalars(insert, {"step": step}))
+            job_ids.append(await pay_all.aenqueue(scoped(), ids, rolls_back))
         await scoped.commit()
         worker = asyncio.create_task(jobs.arun(handle_signals=False))
         try:
@@ -247,4 +249,28 @@ class AsyncScopedSessionTests(unittest.IsolatedAsyncioTestCase):
         finally:
             jobs.stop()
             await worker
-        self.assertEqual((states, effects(step)), (["done", "dead"], [1] * 20))
+        self.assertEqual((states, effects(step)), (["done", "dead"], [0] * 20 + [1] * 20))
+
+    async def test_a_job_is_retried_after_the_flush_of_one_of_its_tasks_has_failed(self) -> None:
+        engine, step = create_async_engine(adapters.engine_url("asyncpg")), str(uuid4())
+        self.addAsyncCleanup(engine.dispose)
+        scoped = async_scoped_session(async_sessionmaker(engine), asyncio.current_task)
+        jobs: Jetbox[Any] = Jetbox(AsyncSQLAlchemy(scoped))
+
+        async def add(n: int) -> None:
+            scoped.add(Effect(step=step, n=text(f"1 / {n}")))
+            await scoped.commit()
+
+        @jobs.transactional("scoped.flush")
+        async def add_in_a_task(job: Job, session: Any) -> None:
+            await asyncio.gather(add(job.attempt - 1))
+
+        job_id = await add_in_a_task.aenqueue(scoped())
+        await scoped.commit()
+        worker = asyncio.create_task(jobs.arun(handle_signals=False))
+        try:
+            state = (await jobs.await_for(job_id, timeout=60)).state
+        finally:
+            jobs.stop()
+            await worker
+        self.assertEqual((state, effects(step)), ("done", [1]))

@@ -34,7 +34,7 @@ class Joined:
 
     def __init__(self, session: Any, connection: Connection, guard: StatementGuard) -> None:
         self.connection, self._session, self._guard = connection, session, guard
-        self.has_committed = self.has_ended = self._released = self._lost_changes = False
+        self.has_committed = self.has_ended = self._released = self._lost_changes = self._rolled_back = False
         self._branches: list[Joined] = []
         self._transaction = connection.get_transaction()
         self._choose_bind, self._close = session.get_bind, session.close
@@ -66,6 +66,8 @@ class Joined:
 
         That session has no savepoint, so committing it only flushes its changes.
         """
+        if not self._branches:
+            event.listen(self.connection, "rollback", lambda _: setattr(self, "_rolled_back", True))
         for watched in [session] if self._branches else [session, self._session]:
             event.listen(watched, "after_rollback", self._note_rollback)
         self._branches.append(Joined(session, self.connection, self._guard))
@@ -95,10 +97,13 @@ class Joined:
             raise
 
     def is_taken_over(self) -> bool:
-        """Report whether the application has called commit or rollback on the connection while it was open."""
+        """Report whether the application has called commit or rollback on the connection while it was open.
+
+        A branch whose flush fails rolls back the whole transaction. Nothing has been committed, so a retry is safe.
+        """
         connection = self.connection
         return connection.get_transaction() is not self._transaction and not (
-            connection.invalidated or connection.closed
+            connection.invalidated or connection.closed or self._rolled_back
         )
 
     def end(self, *, failed: bool) -> None:
