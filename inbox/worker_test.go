@@ -20,6 +20,9 @@ import (
 func TestWorker_CommitsEffectsResultAndIDTogether(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
+	for _, table := range []string{"effect", "jetbox.inbox"} { // xmin would identify a savepoint, not the transaction
+		e.exec(`ALTER TABLE ` + table + ` ADD xid xid8 DEFAULT pg_current_xact_id()`)
+	}
 	type mail struct{ To string }
 	id := e.publish("email", `{"to":"ada@example.com"}`)
 	e.start(e.config(), inbox.HandleTx(e.subject("email"), func(ctx context.Context, tx pgx.Tx, m inbox.Message[mail]) (map[string]string, error) {
@@ -32,7 +35,7 @@ func TestWorker_CommitsEffectsResultAndIDTogether(t *testing.T) {
 	if got, want := query[string](e, `SELECT result FROM jetbox.inbox WHERE message_id = $1 AND consumer = 'w'`, id), `{"sent":"ada@example.com"}`; got != want {
 		t.Errorf("result = %s, want %s", got, want)
 	}
-	if !query[bool](e, `SELECT e.xmin = i.xmin FROM effect e, jetbox.inbox i`) {
+	if !query[bool](e, `SELECT e.xid = i.xid FROM effect e, jetbox.inbox i`) {
 		t.Error("effect and ID were written by different transactions")
 	}
 }

@@ -132,6 +132,27 @@ func TestFinishJob_FailsInsteadOfWaitingForACancellation(t *testing.T) {
 	must(t, db, finishSQL, cancelled)
 }
 
+// A lock on a table stands in for the lock that a session holds while it extends that table on a stalled disk.
+func TestFinishJob_WaitsOutAStall(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	id, finished := arrive(t, db, "", "", "due_at", "now()"), make(chan error, 1)
+	rollback(t, db, func(tx pgx.Tx) {
+		must(t, tx, `LOCK TABLE jetbox.awaited IN SHARE MODE`)
+		go func() {
+			_, err := db.Exec(t.Context(), `SELECT jetbox.finish_job($1, 'jobs.a', '1')`, id)
+			finished <- err
+		}()
+		testenv.Eventually(t, "a wait that outlasts the lock timeout", func() bool {
+			return len(finished) > 0 || count(t, db, `SELECT FROM pg_stat_activity
+				WHERE datname = current_database() AND wait_event_type = 'Lock' AND now() > query_start + '600 ms'`) > 0
+		})
+	})
+	if err := <-finished; err != nil {
+		t.Error(err)
+	}
+}
+
 func TestCancelMany_OmitsAScheduledJobThatAnOpenTransactionIsMoving(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

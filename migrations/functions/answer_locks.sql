@@ -102,9 +102,14 @@ BEGIN
 	END IF;
 END $$;
 
--- has_open_answer reports whether an open transaction has answered or is cancelling one of ids. A lock timeout shows that only if the wait
--- was for a row, in which case the error's context begins with a line that contains the row's position, such as (0,5). Other waits, such as
--- the wait for a session that is extending the table, say nothing about ids, so the function tries again.
+-- waited_for_row reports whether a lock timeout with the given context ended a wait for another transaction's row. In every translation,
+-- the first line of such a context contains the row's position, such as (0,5). Any other timeout is a stall. For example, sessions wait
+-- for the one that is extending a table, which takes seconds if the disk is slow.
+CREATE OR REPLACE FUNCTION jetbox.waited_for_row(context text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+	SELECT split_part(context, chr(10), 1) ~ '[0-9], ?[0-9]'
+$$;
+
+-- has_open_answer reports whether an open transaction has answered or is cancelling one of ids. After a stall, it tries again.
 CREATE OR REPLACE FUNCTION jetbox.has_open_answer(ids uuid[]) RETURNS boolean LANGUAGE plpgsql SET lock_timeout = '1ms' AS $$
 DECLARE
 	context text;
@@ -117,7 +122,7 @@ BEGIN
 			WHEN SQLSTATE 'JB999' THEN RETURN false;
 			WHEN lock_not_available THEN GET STACKED DIAGNOSTICS context = PG_EXCEPTION_CONTEXT;
 		END;
-		IF split_part(context, E'\n', 1) ~ '[0-9], ?[0-9]' THEN
+		IF jetbox.waited_for_row(context) THEN
 			RETURN true;
 		END IF;
 		PERFORM pg_sleep(0.02);
@@ -194,6 +199,6 @@ END $$;
 REVOKE EXECUTE ON FUNCTION jetbox.lock_answers(uuid[]), jetbox.try_lock_answers(uuid[]), jetbox.first_open_answer(uuid[]), jetbox.answered(uuid[], boolean) FROM PUBLIC;
 REVOKE EXECUTE ON FUNCTION jetbox.answers_are_used(), jetbox.start_using_answers(), jetbox.answer_lineage(), jetbox.exclude_answers(text, uuid[], text[]), jetbox.has_open_answer(uuid[]), jetbox.is_being_answered(uuid), jetbox.open_answers(uuid[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.answer_lineage(), jetbox.exclude_answers(text, uuid[], text[]), jetbox.is_being_answered(uuid), jetbox.open_answers(uuid[]) TO jetbox_worker;
-REVOKE EXECUTE ON FUNCTION jetbox.any_cancellation_is_open(), jetbox.yield_to_cancellations(uuid[]), jetbox.open_cancellations(uuid[]) FROM PUBLIC;
+REVOKE EXECUTE ON FUNCTION jetbox.waited_for_row(text), jetbox.any_cancellation_is_open(), jetbox.yield_to_cancellations(uuid[]), jetbox.open_cancellations(uuid[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.try_lock_answers(uuid[]), jetbox.start_using_answers(), jetbox.any_cancellation_is_open(), jetbox.open_cancellations(uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.answered(uuid[], boolean) TO jetbox_api, jetbox_operator;

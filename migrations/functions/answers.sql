@@ -159,13 +159,24 @@ END $$;
 
 -- finish_job is like answer_job, but raises lock_not_available instead of waiting for a transaction that is cancelling the job. The
 -- caller holds its handler's locks, so waiting could deadlock with that transaction. The timeout covers a cancellation that begins just
--- after the check, and ends long before Postgres checks that transaction for a deadlock.
+-- after the check, and ends long before Postgres checks that transaction for a deadlock. After a stall, the function tries again.
 CREATE OR REPLACE FUNCTION jetbox.finish_job(message_id uuid, subject text, result json) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '250ms' AS $$
 DECLARE
-	ignored CONSTANT boolean := jetbox.yield_to_cancellations(ARRAY[message_id]) IS NULL; -- an assignment does not start the executor, as PERFORM would
+	ignored boolean; -- an assignment does not start the executor, as PERFORM would
+	context text;
 BEGIN
-	RETURN jetbox.answer_job(message_id, subject, result);
+	LOOP
+		ignored := jetbox.yield_to_cancellations(ARRAY[message_id]) IS NULL;
+		BEGIN
+			RETURN jetbox.answer_job(message_id, subject, result);
+		EXCEPTION WHEN lock_not_available THEN
+			GET STACKED DIAGNOSTICS context = PG_EXCEPTION_CONTEXT;
+			IF jetbox.waited_for_row(context) THEN
+				RAISE;
+			END IF;
+		END;
+	END LOOP;
 END $$;
 
 -- answerable_id returns the current ID of a message, which differs from id if the message has received a new ID. It raises an

@@ -130,12 +130,10 @@ const (
 	UndoRecordSQL   = `ROLLBACK TO SAVEPOINT jetbox_record`
 )
 
-// rowPosition matches the position of a row, such as (0,5), in the first line of an error's context. Postgres includes it, in every
-// translation, if the statement was waiting for the transaction that had written that row. jetbox.has_open_answer has the same rule.
 var rowPosition = regexp.MustCompile(`^.*\d, ?\d`)
 
-// IsStalled reports whether IsLocked is true although no other transaction was holding one of the jobs' rows. For example, sessions
-// wait for the one that is extending a table, which takes seconds if the disk stalls.
+// IsStalled reports whether IsLocked is true although the statement was not waiting for another transaction's row. The SQL function
+// jetbox.waited_for_row has the same rule, and explains it.
 func IsStalled(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && IsLocked(err) && !rowPosition.MatchString(e.Where)
