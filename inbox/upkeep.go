@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -104,8 +105,12 @@ func (w *queueWorker) wakeMessages(ctx context.Context) {
 			continue
 		}
 		var errs []error
+		hasDeferred := sync.OnceValues(func() (bool, error) { return s.HasDeferred(ctx, w.postgres.Pool) })
 		for _, h := range w.admission.Handlers {
 			errs = append(errs, h.Judge.Wake(func(most int, keys []string) (int, error) {
+				if has, err := hasDeferred(); !has { // one query usually answers for all handlers, of which there may be hundreds
+					return 0, err
+				}
 				found, err := s.Wake(ctx, w.postgres.Pool, h.Subject, most, keys)
 				if found > 0 {
 					w.hasParked.Store(true)

@@ -72,6 +72,15 @@ LANGUAGE sql STABLE AS $$
 	WHERE f.consumer = ANY ($2) AND f.kind IN ('deferred', 'blocked') AND f.retry_at > now()
 $$;
 
+-- has_deferred reports whether wake might find a message for any subject.
+CREATE OR REPLACE FUNCTION jetbox.has_deferred(consumer text) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+	names CONSTANT text[] := jetbox.same_queue(consumer);
+BEGIN
+	RETURN EXISTS (SELECT FROM jetbox.deferred(consumer, names, ''));
+END $$;
+
 -- end_deferrals makes deferred messages due. If requested is true, they count as requested retries, which pass an open circuit breaker.
 CREATE OR REPLACE FUNCTION jetbox.end_deferrals(consumer text, consumers text[], ids uuid[], requested boolean) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
@@ -117,10 +126,10 @@ BEGIN
 END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.deferred(text, text[], text), jetbox.end_deferrals(text, text[], uuid[], boolean) FROM PUBLIC;
-REVOKE EXECUTE ON FUNCTION jetbox.wake(text, text, int, text[]), jetbox.probe(text, text, int, boolean),
+REVOKE EXECUTE ON FUNCTION jetbox.has_deferred(text), jetbox.wake(text, text, int, text[]), jetbox.probe(text, text, int, boolean),
 	jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
 	jetbox.take_postponed(text, int), jetbox.take_postponed(text, int, text) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.wake(text, text, int, text[]), jetbox.probe(text, text, int, boolean),
+GRANT EXECUTE ON FUNCTION jetbox.has_deferred(text), jetbox.wake(text, text, int, text[]), jetbox.probe(text, text, int, boolean),
 	jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
 	jetbox.take_postponed(text, int), jetbox.take_postponed(text, int, text) TO jetbox_worker;
 

@@ -123,6 +123,17 @@ func (s Store) EndPostponed(b *pgx.Batch, ds []*delivery.Delivery) {
 	}
 }
 
+// HasDeferred reports whether Wake might find a message for any subject.
+func (s Store) HasDeferred(ctx context.Context, db database.DB) (has bool, err error) {
+	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
+		return tx.QueryRow(ctx, `SELECT jetbox.has_deferred($1)`, s.Consumer).Scan(&has)
+	})
+	if err != nil {
+		return false, fmt.Errorf("look for deferred jobs: %w", err)
+	}
+	return has, nil
+}
+
 const wakeSQL = `SELECT jetbox.wake($1, $2, $3, $4)`
 
 // Wake makes a limited number of a subject's messages due immediately. It affects only deferred messages, and returns how many it
