@@ -155,7 +155,7 @@ FROM subject s CROSS JOIN LATERAL (
 			AND NOT EXISTS (SELECT FROM jetbox.live_waiting d WHERE d.pattern = s.pattern AND d.line = w.line AND d.turn_at IS NOT NULL)) > 0 AS missed
 	FROM (SELECT w.id, w.line, w.due_at, w.unique_key FROM jetbox.live_waiting w
 		WHERE w.pattern = s.pattern AND w.turn_at IS NULL AND w.due_at IS DISTINCT FROM 'infinity' LIMIT @cap + 1) w) w
-ORDER BY s.pattern = '', s.pattern LIMIT 100`
+ORDER BY s.pattern = '', s.pattern`
 
 // ReadSubjects returns the subject rules, with the number of messages that are waiting for their turn.
 func ReadSubjects(ctx context.Context, db *pgx.Conn) (list []SubjectStatus, err error) {
