@@ -1,5 +1,5 @@
 -- The functions in this file are needed only by the daemons of schema 250. They translate the rows of load.sql into the form that those
--- daemons read, so a new fact does not have to be added here.
+-- daemons read, and omit any fact that is not listed here. Those daemons therefore ignore a new reason for not starting a job.
 
 -- fact_by_kind returns one row for each kind of fact in f. The meaning of a column depends on the kind.
 CREATE OR REPLACE FUNCTION jetbox.fact_by_kind(f jetbox.start_fact, long_delay interval)

@@ -26,7 +26,8 @@ type Delivery struct {
 	Arrival `owner:"inbox"`
 	Handler *Handler // nil if no handler matches the subject
 
-	// What Postgres knows. Each transaction loads it again in its first round trip.
+	// What Postgres knows, and whether that lets the job start. Each transaction loads it again in its first round trip, except that
+	// the earlier attempts are kept once Noted is set.
 	History `owner:"store"`
 
 	// What the worker has decided and done.

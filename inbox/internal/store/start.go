@@ -10,8 +10,9 @@ import (
 	"github.com/jetboxhq/jetbox/internal/job/wire"
 )
 
-// decide sets the state of d, which says whether its job may start. The switch lists every reason that Postgres can have for not starting
-// a job, and the first one that applies counts. [delivery.State] describes what happens to the message in each state.
+// decide sets the state of d, which says whether its job may start. The reasons for not starting a job are in the switch and in needsPolling,
+// and the first one that applies counts. [delivery.State] describes what happens to the message in each state. A message that is too old for
+// the inbox is refused first, so that it becomes a dead letter unless one of these reasons applies.
 func (l *load) decide(d *delivery.Delivery, f *findings) {
 	if f.IsForgotten && d.Handler != nil {
 		d.Refuse(verdict.ErrForgotten)
