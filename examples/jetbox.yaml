@@ -106,7 +106,8 @@ worker:
   retry_delay: 1s # the delay before the first retry; it doubles with each further retry
   unhandled_timeout: 1h # how long a job waits for a worker that handles its subject before it becomes a dead letter
   # How long the inbox keeps finished messages. An older message becomes a dead letter, unless
-  # Postgres has held it all along. This must be longer than the relay's retention (INBOX_RETENTION).
+  # it has been waiting in Postgres the whole time. This period must be longer than the relay's
+  # retention (INBOX_RETENTION).
   retention: 336h
   drain_timeout: 25s # how long work in progress may take when the worker stops (SHUTDOWN_TIMEOUT)
 
