@@ -11,7 +11,7 @@
 //
 //	broker ─▶ queue ─▶ processor: { which IDs are known ─▶ handlers ─▶ IDs and results ─▶ COMMIT } ─▶ ack
 //
-// These are packages below internal.
+// The broker, the queue and the processor are packages in inbox/internal.
 //
 // # Ways to run a handler
 //

@@ -108,7 +108,7 @@ func (w *queueWorker) wakeMessages(ctx context.Context) {
 		hasDeferred := sync.OnceValues(func() (bool, error) { return s.HasDeferred(ctx, w.postgres.Pool) })
 		for _, h := range w.admission.Handlers {
 			errs = append(errs, h.Judge.Wake(func(most int, keys []string) (int, error) {
-				if has, err := hasDeferred(); !has { // one query usually answers for all handlers, of which there may be hundreds
+				if has, err := hasDeferred(); !has { // this usually avoids a query per handler, and there may be hundreds of handlers
 					return 0, err
 				}
 				found, err := s.Wake(ctx, w.postgres.Pool, h.Subject, most, keys)

@@ -26,8 +26,8 @@ type Delivery struct {
 	Arrival `owner:"inbox"`
 	Handler *Handler // nil if no handler matches the subject
 
-	// What Postgres knows, and whether that lets the job start. Each transaction loads it again in its first round trip, except that
-	// the earlier attempts are kept once Noted is set.
+	// The message's state in Postgres, which determines whether the job may start. Each transaction reloads it in its first round trip.
+	// Once Noted is set, the information about earlier attempts is not reloaded.
 	History `owner:"store"`
 
 	// What the worker has decided and done.
@@ -192,7 +192,7 @@ func (d *Delivery) AsReceived() *Delivery {
 	return &Delivery{Message: d.Message, History: d.History}
 }
 
-// Blank returns a copy of d that has only its message and its handler. Its history can be loaded while d is in use elsewhere.
+// Blank returns a copy of d that has only the message and the handler. The copy's history can be loaded while d is in use elsewhere.
 func (d *Delivery) Blank() *Delivery { return &Delivery{Message: d.Message, Handler: d.Handler} }
 
 // Attrs returns the attributes of a log line about d and err, which may be nil.

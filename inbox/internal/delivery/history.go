@@ -34,7 +34,7 @@ type History struct {
 	HasSuccessors  bool // other messages are waiting behind this message, and can run in its transaction
 
 	BeingCancelled bool // the message is on hold because a bulk cancellation has paused its subject
-	NeedsPolling   bool // the message is on hold for a reason whose end Postgres does not announce, such as an open cancellation
+	NeedsPolling   bool // the message is on hold, as during an open cancellation, and Postgres will not signal when the hold ends
 
 	Rule *Rule // the rule under which the message got its turn, or nil if this database does not know of a turn
 

@@ -20,7 +20,7 @@ const (
 	heldBySuspect      // another crash suspect is running
 )
 
-// Hold keeps the message from starting. Its next transaction parks it in Postgres, unless it has ended.
+// Hold keeps the message from starting. Its next transaction parks it in Postgres, unless the job has already ended.
 func (p *plan) Hold() { p.hold = max(p.hold, heldInQueue) }
 
 // HoldBehindSuspect is like Hold, for a message that is waiting for another crash suspect. Its next turn is delayed, because it would
@@ -42,13 +42,15 @@ func (p *plan) Isolate() { p.alone = true }
 // IsIsolated reports whether the message is waiting for a transaction of its own.
 func (p *plan) IsIsolated() bool { return p.alone }
 
-// PassOn prepares the move from the queue of batches to the queue of external calls. Another copy may start while this one is queued.
+// PassOn prepares the delivery to move from the queue of batches to the queue of external calls. It also has the effect of CheckIfEarly,
+// because another copy of the message may start while this delivery is queued.
 func (p *plan) PassOn() { p.alone, p.passedOn, p.mayBeEarly = false, true, true }
 
 // WasPassedOn reports whether the delivery has moved to the queue of external calls.
 func (p *plan) WasPassedOn() bool { return p.passedOn }
 
-// DropRule prepares a message whose rule has been removed to be queued again. Another copy may start while this one is queued.
+// DropRule prepares the delivery to be queued again after its rule has been removed. It also has the effect of CheckIfEarly, because
+// another copy of the message may start while this delivery is queued.
 func (p *plan) DropRule() { p.withoutRule, p.mayBeEarly = true, true }
 
 // IsWithoutRule reports whether the message has a turn although no rule limits its key, so that the queue has to preserve the key's order.
@@ -57,7 +59,7 @@ func (p *plan) IsWithoutRule() bool { return p.withoutRule }
 // CheckIfEarly makes the next transaction check whether the message is running on another worker, and whether its retry is due.
 func (p *plan) CheckIfEarly() { p.mayBeEarly = true }
 
-// MayBeEarly reports whether that check is still needed. Screen ends it.
+// MayBeEarly reports whether the check that CheckIfEarly requests is still needed. Screen clears the request.
 func (p *plan) MayBeEarly() bool { return p.mayBeEarly }
 
 // maxBroken is how many consecutive transactions must lose their connection while running a message before the message is

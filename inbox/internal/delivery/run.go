@@ -32,13 +32,13 @@ func (r *Run) Succeed(result *string) { r.Result, r.Failure = result, nil }
 // Fail sets or replaces the error of a call. Unlike Finish, it does not make the error final.
 func (r *Run) Fail(err error) { r.Failure = err }
 
-// Reopen takes back a final error, so that the handler runs again.
+// Reopen clears a final error, so that the handler runs again.
 func (r *Run) Reopen() { r.Finished, r.Failure = false, nil }
 
-// SetDeclined records whether the result is a negative one.
+// SetDeclined records whether the handler declined the request.
 func (r *Run) SetDeclined(declined bool) { r.Declined = declined }
 
-// NoteOutput records the log and the cursor that a call has left behind.
+// NoteOutput records the log that a call has written and the cursor that it has saved.
 func (r *Run) NoteOutput(log string, cursor *string) { r.Log, r.StoppedAt = log, cursor }
 
 // Finish sets the final result of d's run.

@@ -26,14 +26,14 @@ func (s *Stored) Postponed(meta *jetstream.MsgMetadata) (*Delivery, error) {
 	return s.delivery(Message{Meta: meta, Postponed: true}, "", nil)
 }
 
-// Behind returns a Delivery for a successor of head. It has no turn of its own, so it uses the turn of head. If it is an external call,
-// it starts without a check of its own, and so inherits the lineage too.
+// Behind returns a Delivery for a successor of head. The successor has no turn of its own, so it uses the turn of head. It also inherits
+// head's Lineage, because a successor that is an external call starts without its own check in Postgres.
 func (s *Stored) Behind(head *Delivery, position int64) (*Delivery, error) {
 	meta := &jetstream.MsgMetadata{Stream: head.Meta.Stream, Consumer: head.Meta.Consumer, Timestamp: head.Meta.Timestamp, NumDelivered: 1}
 	return s.delivery(Message{Meta: meta, Head: head, Position: position}, head.Env.Turn, head.Lineage)
 }
 
-// delivery completes m with the columns of s.
+// delivery returns a Delivery for m, and fills in the rest of the message from the columns of s.
 func (s *Stored) delivery(m Message, turn string, lineage *string) (*Delivery, error) {
 	msg := &kept{subject: s.Subject, data: s.PayloadBytes}
 	m.Msg, m.Env = msg, wire.Envelope{ID: s.MessageID, Turn: turn, Key: s.Key, ContentType: s.ContentType, Headers: nats.Header{}}

@@ -23,7 +23,7 @@ func resetHistory(d *delivery.Delivery) {
 	d.History = h
 }
 
-// addTo adds the facts that d needs for its next attempt to its history.
+// addTo updates d's history with the facts that its next attempt needs.
 func (f *facts) addTo(d *delivery.Delivery) {
 	d.Crashes, d.WasSnoozed, d.Cursor, d.Answered, d.Shared = f.Crashes, f.WasSnoozed, f.Cursor, f.IsAnswered, f.IsShared
 	if f.LastKind != "" && !d.Noted {
@@ -53,7 +53,7 @@ func (f *facts) addTo(d *delivery.Delivery) {
 	}
 }
 
-// AdoptHistory gives d the history that [Store.LoadAhead] has loaded for its copy.
+// AdoptHistory gives d the history that [Store.LoadAhead] has loaded into a copy of d.
 func AdoptHistory(d, loaded *delivery.Delivery) { d.History = loaded.History }
 
 // AssumeAttempt lets a test choose the number of d's attempt, which [Store.Load] then keeps.

@@ -123,7 +123,7 @@ func (s Store) EndPostponed(b *pgx.Batch, ds []*delivery.Delivery) {
 	}
 }
 
-// HasDeferred reports whether Wake might find a message for any subject.
+// HasDeferred reports whether any subject might have a deferred message that Wake would find.
 func (s Store) HasDeferred(ctx context.Context, db database.DB) (has bool, err error) {
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
 		return tx.QueryRow(ctx, `SELECT jetbox.has_deferred($1)`, s.Consumer).Scan(&has)

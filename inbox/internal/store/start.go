@@ -11,7 +11,7 @@ import (
 )
 
 // decide sets the state of d, which says whether its job may start. The reasons for not starting a job are in the switch and in needsPolling,
-// and the first one that applies counts. [delivery.State] describes what happens to the message in each state. A message that is too old for
+// and the first reason that applies wins. [delivery.State] describes what happens to the message in each state. A message that is too old for
 // the inbox is refused first, so that it becomes a dead letter unless one of these reasons applies.
 func (l *load) decide(d *delivery.Delivery, f *findings) {
 	if f.IsForgotten && d.Handler != nil {
@@ -41,8 +41,8 @@ func (l *load) decide(d *delivery.Delivery, f *findings) {
 	d.NeedsPolling = d.State == delivery.OnHold && !d.BeingCancelled && f.needsPolling()
 }
 
-// needsPolling reports whether there is a reason to put the message on hold that jetbox.parking does not know about. Nothing wakes
-// the message when such a reason ends, so it is checked again after a few seconds.
+// needsPolling reports whether the message must be put on hold for a reason that jetbox.parking does not know about. Nothing wakes
+// the message when such a hold ends, so the message is checked again after a few seconds.
 func (f *facts) needsPolling() bool { return f.CancellationIsOpen }
 
 // needsOnlyRecording reports whether d is a finished call, or an answered job whose handler need not run.
@@ -50,7 +50,8 @@ func needsOnlyRecording(d *delivery.Delivery) bool {
 	return d.Finished && !d.IsUnhandled() || d.EndsWithAnswer() || d.Answered && d.Handler != nil && d.Handler.Outside
 }
 
-// isFromStream returns false if Postgres has released d's message, which shows that its next attempt is due.
+// isFromStream reports whether d's message came straight from the stream, without being released by Postgres. If Postgres has released a
+// message, its next attempt is known to be due.
 func isFromStream(d *delivery.Delivery) bool { return !d.HasTurn() && !d.Postponed }
 
 // retryDueIn reports whether d has arrived before its next attempt is due, and how long it has to wait in NATS. A long delay does not

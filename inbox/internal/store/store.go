@@ -132,8 +132,8 @@ const (
 
 var rowPosition = regexp.MustCompile(`^.*\d, ?\d`)
 
-// IsStalled reports whether IsLocked is true although the statement was not waiting for another transaction's row. The SQL function
-// jetbox.waited_for_row has the same rule, and explains it.
+// IsStalled reports whether err is a lock timeout during recording (see IsLocked) that was not a wait for another transaction's row. The
+// SQL function jetbox.waited_for_row applies the same rule, and its comment explains the rule.
 func IsStalled(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && IsLocked(err) && !rowPosition.MatchString(e.Where)

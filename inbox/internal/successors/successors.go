@@ -170,7 +170,8 @@ func (s *Successors) PassTurn(b *pgx.Batch, d *delivery.Delivery) bool {
 	return true
 }
 
-// ForgetPassedTurns is called when a transaction for ds begins. An earlier transaction may have passed on their turns and then failed.
+// ForgetPassedTurns clears the field Next of each delivery. It is called when a transaction for ds begins, because an earlier
+// transaction may have passed their turns to successors and then failed.
 func ForgetPassedTurns(ds []*delivery.Delivery) {
 	for _, d := range ds {
 		d.Next = nil

@@ -204,7 +204,7 @@ func (t *Transaction) isolate(ds ...*delivery.Delivery) {
 func RetryAlone(ds []*delivery.Delivery, err error) {
 	for _, d := range ds {
 		d.Isolate()
-		d.Called = d.Called && store.MissedAnswer(err) // a message that was called is checked for an answer again
+		d.Called = d.Called && store.MissedAnswer(err) // if its handler was called, the message is checked for an answer again
 	}
 }
 

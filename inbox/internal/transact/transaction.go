@@ -286,8 +286,8 @@ func (t *Transaction) Reclaim(ctx context.Context, last *pgx.Batch) error {
 	return database.Exec(ctx, t.Tx, "restore the worker's role", reclaimSQL, role)
 }
 
-// Commit sends the batch "last", the statements that record queues, and the COMMIT in one round trip. If Postgres stalls, Commit
-// repeats only the recording, because a rollback would repeat the handlers.
+// Commit calls record to add the statements that record the outcomes to the batch "last", and sends that batch and the COMMIT in one
+// round trip. If Postgres stalls, Commit retries only the recording, because a full rollback would run the handlers again.
 func (t *Transaction) Commit(ctx context.Context, last *pgx.Batch, record func(*pgx.Batch)) error {
 	ctx, done := t.postgres.Interruptible(ctx)
 	defer done()
