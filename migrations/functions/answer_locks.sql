@@ -102,9 +102,9 @@ BEGIN
 	END IF;
 END $$;
 
--- waited_for_row reports whether a lock timeout with the given context ended a wait for another transaction's row. In every translation,
--- the first line of such a context contains the row's position, such as (0,5). Any other timeout is a stall. For example, sessions wait
--- for the one that is extending a table, which takes seconds if the disk is slow.
+-- waited_for_row reports whether a lock timeout with the given context ended a wait for another transaction's row. Whatever the language
+-- of the server's messages, the first line of such a context contains the row's position, such as (0,5). Any other timeout is a stall. For
+-- example, sessions wait while another session is extending a table, which takes seconds if the disk is slow.
 CREATE OR REPLACE FUNCTION jetbox.waited_for_row(context text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
 	SELECT split_part(context, chr(10), 1) ~ '[0-9], ?[0-9]'
 $$;

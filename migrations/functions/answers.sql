@@ -163,7 +163,7 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.finish_job(message_id uuid, subject text, result json) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '250ms' AS $$
 DECLARE
-	ignored boolean; -- an assignment does not start the executor, as PERFORM would
+	ignored boolean; -- unlike PERFORM, an assignment does not start the executor
 	context text;
 BEGIN
 	LOOP

@@ -33,7 +33,7 @@ BEGIN
 		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
 	END IF;
 
-	-- An open transaction has cancelled the message. This comes before the inbox, where a cancellation is found once it has committed.
+	-- An open transaction has cancelled the message. This is checked before the inbox, where a committed cancellation appears.
 	IF jetbox.any_cancellation_is_open() THEN
 		FOR fact.id, fact.cancellation_is_open IN SELECT jetbox.open_cancellations(ids), true
 		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
@@ -76,8 +76,8 @@ BEGIN
 		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
 	END IF;
 
-	-- The inbox cannot tell whether the message has been processed. This comes after recorded_facts, because a record may expire in
-	-- between. The days around today always have a partition.
+	-- The inbox cannot tell whether the message has been processed. This is checked after recorded_facts, because a record may
+	-- expire between the two queries. The days around today always have a partition.
 	IF days[1] = '-infinity' THEN
 		FOR fact.id, fact.is_forgotten IN
 			SELECT k.id, true FROM unnest(ids) AS k (id)
@@ -147,7 +147,7 @@ BEGIN
 
 	IF exist.attempts THEN
 		-- The latest attempt that has failed or was deferred. failing_for is the time since the first failure or deferral after the latest
-		-- snooze, and failure_span the time from then to the latest failure.
+		-- snooze, and failure_span is the time from that first failure or deferral to the latest failure.
 		FOR fact.id, fact.last_kind, fact.last_attempt, fact.last_error, fact.failing_for, fact.failure_span IN
 			SELECT k.id, last.kind, last.attempt, last.error, coalesce(clock_timestamp() - first.at, '0'),
 				CASE WHEN last.kind IN ('deferred', 'blocked') THEN '0' ELSE greatest(last.failed_at - first.at, '0') END
@@ -159,7 +159,7 @@ BEGIN
 					AND f.failed_at > ALL (SELECT s.failed_at FROM jetbox.failed_attempt s WHERE s.message_id = k.id AND s.consumer = ANY (names) AND s.kind = 'snoozed')) AS first
 		LOOP RETURN NEXT fact; fact := NULL; END LOOP;
 
-		-- crashes is the number of crashes that have counted as attempts, and scheduled_after the latest attempt after which a retry was
+		-- crashes is the number of crashes that have counted as attempts, and scheduled_after is the latest attempt after which a retry was
 		-- scheduled. retried_ago is the age of a request for an immediate retry, unless the message has failed since then.
 		FOR fact.id, fact.crashes, fact.was_snoozed, fact.scheduled_after, fact.retried_ago IN
 			SELECT f.message_id, count(*) FILTER (WHERE f.kind = 'crashed')::int, bool_or(f.kind = 'snoozed'), max(f.attempt) FILTER (WHERE f.retry_at >= f.failed_at),

@@ -72,7 +72,7 @@ LANGUAGE sql STABLE AS $$
 	WHERE f.consumer = ANY ($2) AND f.kind IN ('deferred', 'blocked') AND f.retry_at > now()
 $$;
 
--- has_deferred reports whether wake might find a message for any subject.
+-- has_deferred reports whether any subject might have a deferred message that jetbox.wake would find.
 CREATE OR REPLACE FUNCTION jetbox.has_deferred(consumer text) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
