@@ -33,7 +33,7 @@ jobs:
         with:
           go-version: "1.26" # the newest patch release, as in checks.yml; go.mod names the oldest
           check-latest: true
-          cache: false # the files of a release depend on no other run
+          cache: false # a release must not depend on files from another workflow run
       - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
         with:
           node-version: "24"
@@ -55,7 +55,7 @@ jobs:
           name: dist
           path: dist.tar
 
-  # Each registry has its own job, so that one cannot block the others. Every job can be run again, and completes what is missing.
+  # Each registry has its own job, so that one cannot block the others. A job that is run again publishes only what is missing.
   github:
     needs: [check, build]
     runs-on: ubuntu-latest
@@ -103,14 +103,15 @@ jobs:
           registry: ghcr.io
           username: ${{ github.actor }}
           password: ${{ github.token }}
-      # A version keeps the image that was pushed first. A prerelease does not become latest.
+      # An image that already exists for this version is not replaced. A prerelease is not tagged as latest.
       - run: |
           name=ghcr.io/${GITHUB_REPOSITORY,,}
           export IMAGE=$name:$GITHUB_REF_NAME
           docker buildx imagetools inspect "$IMAGE" >/dev/null || docker buildx bake --file deploy/images.hcl --push
           if [[ $GITHUB_REF_NAME != *-* ]]; then docker buildx imagetools create --tag "$name:latest" "$IMAGE"; fi
 
-  # The next two registries trust this file's name and the environment, and need no secret. See "Before the first release" in CONTRIBUTING.md.
+  # npm and PyPI use trusted publishing: they identify this workflow by its file name and environment, so no secret is needed.
+  # See "Before the first release" in CONTRIBUTING.md.
   npm:
     needs: [check, build]
     runs-on: ubuntu-latest

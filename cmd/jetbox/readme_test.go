@@ -198,7 +198,7 @@ func TestDocs_HaveAnIndexOfAllPages(t *testing.T) {
 	}
 	index := readPage(t, "docs/README.md")
 	unlisted := slices.DeleteFunc(pages, func(page string) bool { return strings.Contains(index, "]("+page+")") })
-	// production.md and queues.md only forward the readers of released links.
+	// production.md and queues.md exist only to redirect readers who follow a link from a released version.
 	if want := []string{"README.md", "production.md", "queues.md"}; !slices.Equal(unlisted, want) {
 		t.Errorf("the index omits %q, want it to omit only %q", unlisted, want)
 	}

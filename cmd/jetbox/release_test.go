@@ -17,7 +17,8 @@ func TestRelease_RecordsAndPacksTheSameVersions(t *testing.T) {
 	if exec.CommandContext(t.Context(), python, "-c", "import tomllib").Run() != nil {
 		t.Skip("packages/pack.py needs Python 3.11")
 	}
-	// Both scripts fail right after they have accepted a version: record is alone in its directory, and pack.py cannot create its output.
+	// Both scripts fail right after they accept a version: this copy of record has no repository around it, and pack.py cannot create its
+	// output directory.
 	record := filepath.Join(t.TempDir(), "deploy", "record")
 	if err := os.Mkdir(filepath.Dir(record), 0o700); err != nil {
 		t.Fatal(err)
@@ -38,7 +39,7 @@ func TestRelease_RecordsAndPacksTheSameVersions(t *testing.T) {
 	}
 }
 
-// A registry shows a page without the files around it.
+// A registry shows a page without the rest of the repository, so relative links would be broken.
 func TestRelease_PublishesNoPageWithARelativeLink(t *testing.T) {
 	t.Parallel()
 	for _, page := range []string{"packages/node/README.md", "packages/node/REFERENCE.md", "packages/python/README.md"} {
