@@ -53,7 +53,7 @@ func (s *scheduler) releaseDue(ctx context.Context) error {
 		return err
 	}
 	defer release()
-	// Obsolete schedules must not run again, because their handlers may be gone. They are skipped until the maintenance has removed them.
+	// Obsolete schedules must not run again, because their handlers may be gone. They are skipped until a maintenance task removes them.
 	obsolete, err := s.program.obsoleteSchedules(ctx, conn)
 	if len(obsolete) > 0 {
 		wait.Signal(s.obsolete)

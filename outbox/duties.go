@@ -40,7 +40,8 @@ func (d *duty) run(ctx context.Context, conn *pgx.Conn, log *slog.Logger) error 
 	return d.report(ctx, conn, log, d.do(ctx))
 }
 
-// report passes the task's result to outlive. A repeated error is logged only at debug level.
+// report logs the task's error, and returns it only if the connection is lost or ctx is done (see outlive). A repeated error is logged
+// only at debug level.
 func (d *duty) report(ctx context.Context, conn *pgx.Conn, log *slog.Logger, err error) error {
 	level := slog.LevelWarn
 	if wait.Alike(d.failed, err) {

@@ -15,7 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// ErrConnect is wrapped around the error of a failed attempt to open a connection.
+// ErrConnect means that a connection to Postgres could not be opened. It is returned together with the underlying error.
 var ErrConnect = errors.New("connect to Postgres")
 
 // ErrNewerSchema means that a newer release has migrated the database, so that migrating up would not help.

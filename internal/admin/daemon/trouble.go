@@ -41,7 +41,7 @@ func fullStreams(err error) (names []string) {
 // LacksPostgres reports whether the daemon cannot connect to Postgres.
 func (d Details) LacksPostgres() bool {
 	if d.Kinds == nil {
-		return strings.Contains(d.Trouble, "connect to Postgres") // the wording of schema 250
+		return strings.Contains(d.Trouble, "connect to Postgres") // the wording that daemons of schema 250 use
 	}
 	return d.Kinds.NoPostgres
 }
@@ -49,7 +49,7 @@ func (d Details) LacksPostgres() bool {
 // ReportsFull reports whether the daemon cannot publish to stream because that stream is full.
 func (d Details) ReportsFull(stream string) bool {
 	if d.Kinds == nil {
-		return streams.SaysFull(d.Trouble) && strings.Contains(d.Trouble, "stream "+stream+":") // the wording of schema 250
+		return streams.SaysFull(d.Trouble) && strings.Contains(d.Trouble, "stream "+stream+":") // the wording that daemons of schema 250 use
 	}
 	return slices.Contains(d.Kinds.FullStreams, stream)
 }

@@ -31,7 +31,8 @@ func (f Facts) WaitingFor(c Consumer) (jobs int64) {
 	return min(jobs, c.Waiting)
 }
 
-// withheldBySubject counts the reserved jobs while no relay is publishing. They are then waiting for the relay rather than for a worker.
+// withheldBySubject counts the reserved jobs of each subject if no relay is publishing, because those jobs are then waiting for the
+// relay rather than for a worker. Otherwise it returns an empty map.
 func (f Facts) withheldBySubject() map[string]int64 {
 	jobs := map[string]int64{}
 	if !f.isPublishing() {

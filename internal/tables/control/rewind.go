@@ -18,7 +18,7 @@ const (
 	DeclaredAnew = "the declared streams have changed"
 	// MovedHere records that the stream was previously on another relay's embedded server.
 	MovedHere = "another process has taken the lead"
-	// Replayed starts an operator's replay.
+	// Replayed records the start of a replay that an operator requested.
 	Replayed = "an operator asked for a replay"
 )
 

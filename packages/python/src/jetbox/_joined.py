@@ -99,7 +99,8 @@ class Joined:
     def is_taken_over(self) -> bool:
         """Report whether the application has called commit or rollback on the connection while it was open.
 
-        A branch whose flush fails rolls back the whole transaction. Nothing has been committed, so a retry is safe.
+        A failed flush in a branch also rolls back the whole transaction, but that does not count as a takeover:
+        nothing has been committed, so a retry is safe.
         """
         connection = self.connection
         return connection.get_transaction() is not self._transaction and not (
