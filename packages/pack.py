@@ -124,7 +124,9 @@ def main() -> None:
     parser.add_argument("--out", type=Path, default=ROOT / "dist", help="gets the directories npm and pypi")
     args = parser.parse_args()
     if not re.fullmatch(VERSION, args.version):
-        parser.error(f"'{args.version}' is not a version that Go, npm and PyPI all accept: use v1.2.3 or v1.2.3-rc.1")
+        parser.error(
+            f"'{args.version}' is not a version that Go, npm and PyPI all accept: use v1.2.3 or v1.2.3-rc.1, below v2"
+        )
     version = args.version.removeprefix("v")
     npm, pypi = args.out.resolve() / "npm", args.out.resolve() / "pypi"
     for directory in (npm, pypi):

@@ -86,7 +86,7 @@ func migrateWithProgress(ctx context.Context, w console, db *pgx.ConnConfig) err
 
 type migrateDownCommand struct {
 	migrateFlags
-	To  int64 `required:"" placeholder:"VERSION" help:"The schema version to revert to. Use 0 to remove jetbox. Going back to the preceding release needs no migration, because it works with the newer schema."`
+	To  int64 `required:"" placeholder:"VERSION" help:"The schema version to revert to. Use 0 to remove jetbox. Downgrading to the previous release needs no migration, because that release works with the newer schema."`
 	Yes bool  `help:"Confirm that the tables and their data will be dropped."`
 }
 
