@@ -274,3 +274,40 @@ class AsyncScopedSessionTests(unittest.IsolatedAsyncioTestCase):
             jobs.stop()
             await worker
         self.assertEqual((state, effects(step)), ("done", [1]))
+
+    async def test_a_job_that_has_committed_is_not_retried_after_a_failed_flush(self) -> None:
+        for driver in ("asyncpg", "psycopg"):
+            for as_sql in (False, True):
+                with self.subTest(driver=driver, as_sql=as_sql):
+                    await self.check_commit_and_failed_flush(driver, as_sql)
+
+    async def check_commit_and_failed_flush(self, driver: str, as_sql: bool) -> None:
+        engine, step = create_async_engine(adapters.engine_url(driver)), str(uuid4())
+        self.addAsyncCleanup(engine.dispose)
+        scoped = async_scoped_session(async_sessionmaker(engine), asyncio.current_task)
+        jobs: Jetbox[Any] = Jetbox(AsyncSQLAlchemy(scoped))
+
+        async def add(n: int) -> None:
+            self.assertEqual(scoped.get_bind().dialect.name, "postgresql")
+            scoped.add(Effect(step=step, n=text(f"1 / {n}")))
+            await scoped.commit()
+
+        async def commit() -> None:
+            connection = await scoped.connection()
+            await (connection.exec_driver_sql("COMMIT") if as_sql else connection.commit())
+
+        @jobs.transactional("scoped.committed")
+        async def commit_and_fail(job: Job, session: Any) -> None:
+            await asyncio.gather(add(1))
+            await asyncio.gather(commit())
+            await asyncio.gather(add(job.attempt - 1))
+
+        job_id = await commit_and_fail.aenqueue(scoped())
+        await scoped.commit()
+        worker = asyncio.create_task(jobs.arun(handle_signals=False))
+        try:
+            state = (await jobs.await_for(job_id, timeout=60)).state
+        finally:
+            jobs.stop()
+            await worker
+        self.assertEqual((state, effects(step)), ("dead", [1]))

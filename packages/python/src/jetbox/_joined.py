@@ -34,7 +34,7 @@ class Joined:
 
     def __init__(self, session: Any, connection: Connection, guard: StatementGuard) -> None:
         self.connection, self._session, self._guard = connection, session, guard
-        self.has_committed = self.has_ended = self._released = self._lost_changes = self._rolled_back = False
+        self.has_committed = self.has_ended = self._released = self._lost_changes = False
         self._branches: list[Joined] = []
         self._transaction = connection.get_transaction()
         self._choose_bind, self._close = session.get_bind, session.close
@@ -64,13 +64,11 @@ class Joined:
     def add_branch(self, session: Any) -> None:
         """Add the session of another task or thread to the transaction.
 
-        That session has no savepoint, so committing it only flushes its changes.
+        That session has no savepoint of its own, so committing it only flushes its changes.
         """
-        if not self._branches:
-            event.listen(self.connection, "rollback", lambda _: setattr(self, "_rolled_back", True))
         for watched in [session] if self._branches else [session, self._session]:
             event.listen(watched, "after_rollback", self._note_rollback)
-        self._branches.append(Joined(session, self.connection, self._guard))
+        self._branches.append(_Branch(session, self.connection, self._guard))
         self._branches[-1].share()
 
     def _note_rollback(self, session: Any) -> None:
@@ -97,14 +95,10 @@ class Joined:
             raise
 
     def is_taken_over(self) -> bool:
-        """Report whether the application has called commit or rollback on the connection while it was open.
-
-        A failed flush in a branch also rolls back the whole transaction, but that does not count as a takeover:
-        nothing has been committed, so a retry is safe.
-        """
+        """Report whether the application has called commit or rollback on the connection while it was open."""
         connection = self.connection
         return connection.get_transaction() is not self._transaction and not (
-            connection.invalidated or connection.closed or self._rolled_back
+            connection.invalidated or connection.closed
         )
 
     def end(self, *, failed: bool) -> None:
@@ -141,3 +135,18 @@ class Joined:
             self.connection.invalidate()
             if sqlstate(error) in _NO_SAVEPOINT:
                 raise Permanent(TAKEN_OVER) from error
+
+
+class _Branch(Joined):
+    """The session of another task or thread of the job."""
+
+    def _get_bind(self, *args: Any, **kwargs: Any) -> Any:
+        """Open a savepoint unless one is open, because a failed flush would otherwise roll back the whole transaction.
+
+        jetbox could then no longer find out whether the handler had run COMMIT, which makes a retry unsafe.
+        """
+        bind = super()._get_bind(*args, **kwargs)
+        # The lock is not held if the application calls get_bind itself, and an asynchronous driver cannot wait there.
+        if bind is self.connection and self._guard.is_locked_by_caller() and not bind.in_nested_transaction():
+            bind.begin_nested()
+        return bind

@@ -104,8 +104,11 @@ class StatementGuard:
 
         return call
 
+    def is_locked_by_caller(self) -> bool:
+        return bool(self.lock._is_owned())
+
     def note_driver_access(self) -> None:
-        if not (self._closed or self.lock._is_owned()):  # SQLAlchemy itself needs it for each statement, and to commit
+        if not (self._closed or self.is_locked_by_caller()):  # SQLAlchemy needs it for each statement, and to commit
             self._exposed = True
 
     def close_if_reachable(self) -> None:
