@@ -99,7 +99,7 @@ func (p *performance) look(ctx context.Context) (err error) {
 		}
 		l.views = append(l.views, v)
 	}
-	if l.status, _, err = p.readStatus(ctx); err != nil {
+	if l.status, err = p.readStatus(ctx); err != nil {
 		return err
 	}
 	l.after, err = p.list(ctx)

@@ -4,8 +4,12 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"io"
+	"net/http"
 	"path"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -123,31 +127,84 @@ func withoutReasons(problems []problem) []problem {
 	return others
 }
 
-// readStatus runs jetbox status. It also returns a line for each sign that the installation is still recovering.
-func (in *installation) readStatus(ctx context.Context) (s status, lines []string, err error) {
+// readStatus runs jetbox status.
+func (in *installation) readStatus(ctx context.Context) (s status, err error) {
 	out, err := in.output(ctx, "status", "--json")
 	if err != nil {
-		return s, nil, err
+		return s, err
 	}
 	if err := json.Unmarshal(out, &s); err != nil {
-		return s, nil, fmt.Errorf("parse the output of jetbox status: %w", err)
+		return s, fmt.Errorf("parse the output of jetbox status: %w", err)
+	}
+	return s, nil
+}
+
+// describeStatus reads the status, and returns a line about pauses and a line for each sign that the installation is still recovering.
+func (in *installation) describeStatus(ctx context.Context) (s status, lines []string, err error) {
+	if s, err = in.readStatus(ctx); err != nil {
+		return s, nil, err
 	}
 	if s.Broker.Error != "" {
 		lines = append(lines, unsettled+s.Broker.Error)
 	}
-	if s.Outbox.Pending > 0 || s.Broker.InFlight > 0 {
-		lines = append(lines, fmt.Sprintf("%s%d messages are pending and %d are in flight", unsettled, s.Outbox.Pending, s.Broker.InFlight))
+	inFlight := s.Broker.InFlight
+	if s.Broker.Paused { // NATS also counts the messages that the workers have returned to it, until the pause ends
+		if inFlight, err = in.heldByWorkers(ctx); err != nil {
+			return s, nil, err
+		}
+	}
+	if s.Outbox.Pending > 0 || inFlight > 0 {
+		lines = append(lines, fmt.Sprintf("%s%d messages are pending and %d are in flight", unsettled, s.Outbox.Pending, inFlight))
 	}
 	return s, append(lines, fmt.Sprintf("status: relay paused %t, consumer paused %t", s.Outbox.PausedUntil != nil, s.Broker.Paused)), nil
 }
 
+var inFlightGauge = regexp.MustCompile(`(?m)^inbox_in_flight_messages\{.*\} (\d+)$`)
+
+// heldByWorkers returns the number of deliveries that the running processes have received and not yet settled.
+func (in *installation) heldByWorkers(ctx context.Context) (held int, err error) {
+	for _, p := range in.running {
+		metrics, err := p.metrics(ctx)
+		if err != nil {
+			return 0, fmt.Errorf("read the metrics of %s: %w", p.Name, err)
+		}
+		for _, match := range inFlightGauge.FindAllSubmatch(metrics, -1) {
+			n, _ := strconv.Atoi(string(match[1])) // the pattern matches only digits
+			held += n
+		}
+	}
+	return held, nil
+}
+
+// metrics returns the process's page /metrics. It is empty if the process does not serve HTTP yet.
+func (u *up) metrics(ctx context.Context) ([]byte, error) {
+	address, err := u.address()
+	if address == "" {
+		return nil, err
+	}
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/metrics", nil)
+	if err != nil {
+		return nil, err
+	}
+	request.Close = true
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("the response is %s", response.Status)
+	}
+	return io.ReadAll(response.Body)
+}
+
 func observePause(ctx context.Context, in *installation) ([]string, error) {
-	_, lines, err := in.readStatus(ctx)
+	_, lines, err := in.describeStatus(ctx)
 	return lines, err
 }
 
 func observeStatus(ctx context.Context, in *installation) ([]string, error) {
-	s, lines, err := in.readStatus(ctx)
+	s, lines, err := in.describeStatus(ctx)
 	if err != nil {
 		return nil, err
 	}
