@@ -1,7 +1,10 @@
 package inbox_test
 
 import (
+	"bytes"
 	"context"
+	"log/slog"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -53,6 +56,35 @@ func TestWorker_ListsWhatIsAtWorkForLong(t *testing.T) {
 		return query[int](e, `SELECT count(*) FROM jetbox.running WHERE worker <> 'dead'`) == 0
 	})
 	e.wantEffects(2)
+}
+
+func TestWorker_LogsOnceThatItStopsAHandlerThatIgnoresIt(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	var logged atomic.Int32
+	cfg := e.config()
+	cfg.Logger = slog.New(slog.NewTextHandler(writerFunc(func(line []byte) {
+		if bytes.Contains(line, []byte("stopping a handler")) {
+			logged.Add(1)
+		}
+	}), nil))
+	free := make(chan struct{})
+	stop := e.start(cfg, inbox.Handle(e.subject("a"), func(context.Context, inbox.Message[string]) (any, error) {
+		<-free
+		return nil, nil
+	}).Limit(inbox.Limits{Timeout: time.Hour}))
+	defer stop()
+	defer close(free)
+	id := e.publish("a", `"slow"`)
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.at_work`)
+	if err := pgx.BeginFunc(t.Context(), e.db, func(tx pgx.Tx) error { return inbox.Cancel(t.Context(), tx, id, e.subject("a"), "w") }); err != nil {
+		t.Fatal(err)
+	}
+	e.eventuallyCount(0, `SELECT count(*) FROM jetbox.running`) // the worker has stopped waiting for the handler
+	if n := logged.Load(); n != 1 {
+		t.Errorf("the worker logged %d times that it is stopping the handler, want once", n)
+	}
 }
 
 // All kinds of handlers end when their message is cancelled, and what they wrote is undone. The others of their

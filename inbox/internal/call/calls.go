@@ -140,6 +140,9 @@ func (c *Call) duration() time.Duration {
 	return time.Since(c.Began)
 }
 
+// IsCancelled reports whether Cancel has been called.
+func (c *Call) IsCancelled() bool { return c.cancelled.Load() }
+
 // Cancel stops the call because its message was cancelled. The call fails with verdict.ErrCancelled.
 func (c *Call) Cancel() {
 	c.cancelled.Store(true)

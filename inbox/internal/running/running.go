@@ -245,10 +245,11 @@ func (l *List) askCancelled(ctx context.Context, b *pgx.Batch, long map[uuid.UUI
 		ds = append(ds, r.message)
 	}
 	store.Ask(b, ds, func(d *delivery.Delivery) {
-		if long[d.Env.ID].call.HasEnded() { // the handler has already returned, so there is nothing to stop
+		c := long[d.Env.ID].call
+		if c.HasEnded() || c.IsCancelled() { // the handler has already returned, or has already been told to stop
 			return
 		}
 		l.Log.LogAttrs(ctx, slog.LevelInfo, "stopping a handler because its job was cancelled or another worker has finished it", slog.String("message_id", d.Env.ID.String()))
-		long[d.Env.ID].call.Cancel()
+		c.Cancel()
 	}, nil, cancelledSQL, l.Consumer, delivery.IDs(ds))
 }
