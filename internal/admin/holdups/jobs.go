@@ -114,7 +114,7 @@ func (f Facts) describe(s subject) string {
 
 // timeoutAdvice names the relevant settings if err is the worker's error for a handler that has timed out.
 func timeoutAdvice(err string) string {
-	return choose(strings.Contains(err, deadletter.ErrTimeout.Error()), " Lower the queue's calls setting if its calls overload a service, or raise the handler's timeout.", "")
+	return choose(strings.Contains(err, deadletter.ErrTimeout.Error()), " Find out what the handler waits for, or raise its timeout. If it overloads a service, lower the queue's calls setting, or its concurrency setting for a handler that runs in a transaction.", "")
 }
 
 func (f Facts) noStream(s subject) Holdup {
