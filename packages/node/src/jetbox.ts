@@ -162,7 +162,8 @@ export class Jetbox<Tx extends Db, Db = Tx> {
 
   /** Like `cancel` for many jobs, in one statement. It returns the IDs of the jobs that it has cancelled, sorted. */
   async cancelEach(tx: Db, ids: readonly string[]): Promise<string[]> {
-    const sql = `SELECT to_json(jetbox.cancel_each(string_to_array($1::text, ',')::uuid[]))::text AS changed`
+    // A null among the IDs is joined as an empty string, which becomes NULL again and is skipped, as in `cancel`.
+    const sql = `SELECT to_json(jetbox.cancel_each(string_to_array($1::text, ',', '')::uuid[]))::text AS changed`
     return JSON.parse((await this.write(tx, sql, [ids.join()])) ?? '[]')
   }
 

@@ -56,7 +56,8 @@ for (const name of Object.keys(libraries)) {
           [kept],
         )
       })
-      assert.deepEqual(await jobs.cancelEach(root, [scheduled]), [scheduled])
+      const nullableColumn = [null, scheduled, undefined] as string[]
+      assert.deepEqual(await jobs.cancelEach(root, nullableColumn), [scheduled])
     })
 
     await t.test('names an invalid job without its payload, and enqueues none', async () => {
