@@ -110,7 +110,7 @@ jobs:
           docker buildx imagetools inspect "$IMAGE" >/dev/null || docker buildx bake --file deploy/images.hcl --push
           if [[ $GITHUB_REF_NAME != *-* ]]; then docker buildx imagetools create --tag "$name:latest" "$IMAGE"; fi
 
-  # npm and PyPI use trusted publishing: they identify this workflow by its file name and environment, so no secret is needed.
+  # Trusted publishing needs no secret: npm and PyPI identify this workflow by its file name and environment.
   # See "Before the first release" in CONTRIBUTING.md.
   npm:
     needs: [check, build]
