@@ -141,12 +141,7 @@ func (p *performance) askAbout(ctx context.Context, v *jobViews) error {
 	if err != nil {
 		return err
 	}
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/jobs/"+v.job.id, nil)
-	if err != nil {
-		return err
-	}
-	request.Close = true
-	response, err := http.DefaultClient.Do(request)
+	response, err := httpGet(ctx, address, "/jobs/"+v.job.id)
 	if err != nil {
 		return err
 	}

@@ -182,12 +182,7 @@ func (u *up) metrics(ctx context.Context) ([]byte, error) {
 	if address == "" {
 		return nil, err
 	}
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/metrics", nil)
-	if err != nil {
-		return nil, err
-	}
-	request.Close = true
-	response, err := http.DefaultClient.Do(request)
+	response, err := httpGet(ctx, address, "/metrics")
 	if err != nil {
 		return nil, err
 	}

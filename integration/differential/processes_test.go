@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -94,6 +95,16 @@ type up struct {
 	*process.Process
 	data    string    // the name of its data directory
 	started time.Time // the start time, according to the database's clock
+}
+
+// httpGet requests a page from a jetbox process. It does not keep the connection, because the process may be killed at any time.
+func httpGet(ctx context.Context, address, page string) (*http.Response, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+page, nil)
+	if err != nil {
+		return nil, err
+	}
+	request.Close = true
+	return http.DefaultClient.Do(request)
 }
 
 // startProcess starts jetbox up without waiting for it. In the disturbed installation every process gets an empty data
