@@ -9,7 +9,7 @@ import (
 
 // latestRelease is the schema version of the latest release. Only daemons of that release can keep running during an
 // upgrade.
-const latestRelease = 290
+const latestRelease = 361
 
 // daemonsSQL finds the sessions of daemons. It ignores sessions that are less than two seconds old, because a daemon of
 // this version connects briefly to check the schema before it exits. A "jetbox up" process is found through the

@@ -196,7 +196,7 @@ func (d *Disposable) claim(owner Owner, foreign func(map[string]string) bool) er
 	if err != nil {
 		return err
 	}
-	if known && recorded == (Owner{Database: owner.Database}) { // the store was created by the previous release
+	if known && recorded == (Owner{Database: owner.Database}) { // the store has no schemaFile
 		return d.store.setOwner(owner)
 	}
 	if known || slices.ContainsFunc(streams, func(s storedStream) bool { return foreign(s.Metadata) }) {

@@ -16,8 +16,8 @@ import (
 type store string
 
 const (
-	ownerFile  = "jetbox.owner"  // holds Owner.Database; the previous release discards the store if the file holds anything else
-	schemaFile = "jetbox.schema" // holds Owner.Schema; the previous release does not write it
+	ownerFile  = "jetbox.owner"  // holds Owner.Database
+	schemaFile = "jetbox.schema" // holds Owner.Schema; missing in a store that was last used with schema 290 or earlier
 	inUseFile  = "jetbox.inuse"  // exists while the server runs, and so remains after a crash
 	probeFile  = "jetbox.probe"  // is written and removed to test the disk
 )
