@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cenkalti/backoff/v5"
+	"github.com/cenkalti/backoff/v7"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -80,7 +80,7 @@ func (m *move) all(ctx context.Context) (total int, err error) {
 		moved, err := backoff.Retry(ctx, func() ([]*jetstream.RawStreamMsg, error) { return m.publish(ctx, list) },
 			backoff.WithBackOff(backoff.NewConstantBackOff(250*time.Millisecond)), backoff.WithMaxElapsedTime(30*time.Second))
 		if err != nil {
-			return total, err
+			return total, backoff.LastError(err)
 		}
 		next = list[len(list)-1].Sequence + 1
 		if err := m.letGo(ctx, moved, next); err != nil {
