@@ -147,7 +147,8 @@ func buildRelease(t *testing.T, release string) string {
 	return testenv.Cached(t, "jetbox-"+release, "jetbox", func(dir string) {
 		run(t, ".", "git", "clone", "--quiet", "--shared", "--no-checkout", module(t), dir)
 		run(t, dir, "git", "checkout", "--quiet", release)
-		run(t, dir, "go", "build", "-ldflags=-s -w", "./cmd/jetbox")
+		// The JSON library of releases up to schema 361 does not compile with the package encoding/json/v2 of Go 1.27.
+		run(t, dir, "env", "GOEXPERIMENT=nojsonv2", "go", "build", "-ldflags=-s -w", "./cmd/jetbox")
 	})
 }
 

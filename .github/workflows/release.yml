@@ -31,7 +31,7 @@ jobs:
           fi
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
         with:
-          go-version: "1.26" # the newest patch release, as in checks.yml; go.mod names the oldest
+          go-version: "1.27" # the release of newest_go in .ci/run, with its newest patch
           check-latest: true
           cache: false # a release must not depend on files from another workflow run
       - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0

@@ -68,12 +68,15 @@ func releaseSteps(t *testing.T, job string) []workflowStep {
 	return workflow.Jobs[job].Steps
 }
 
-func TestRelease_IsBuiltWithTheGoThatCITests(t *testing.T) {
+func TestRelease_IsBuiltWithTheNewestGoThatCITests(t *testing.T) {
 	t.Parallel()
 	for _, step := range releaseSteps(t, "build") {
 		if version := step.With["go-version"]; version != "" {
-			if !strings.Contains(readPage(t, ".github/workflows/checks.yml"), "image: golang:"+version+"\n") || step.With["check-latest"] != "true" {
-				t.Errorf("Go is set up with %v, want the newest patch release of the version in checks.yml", step.With)
+			if !strings.Contains(readPage(t, ".ci/run"), "newest_go=go"+version+".") || step.With["check-latest"] != "true" {
+				t.Errorf("Go is set up with %v, want the newest patch release of newest_go in .ci/run", step.With)
+			}
+			if !strings.Contains(readPage(t, "Dockerfile"), "FROM golang:"+version+" ") {
+				t.Errorf("the Dockerfile does not build with Go %s", version)
 			}
 			return
 		}
