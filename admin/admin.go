@@ -140,9 +140,9 @@ func (h *Handler) start(ctx context.Context, db *pgxpool.Pool) error {
 }
 
 func (h *Handler) openPool(ctx context.Context, db *pgxpool.Pool, size int32) (*pgxpool.Pool, error) {
-	cfg := db.Config()
+	cfg := pool.ConfigOf(db)
 	cfg.MaxConns, cfg.MinConns, cfg.MinIdleConns = size, 0, 0
-	database.OwnSessions(&cfg.ConnConfig.Config)
+	database.OwnSessions(cfg.ConnConfig)
 	opened, err := pool.New(ctx, cfg)
 	if err == nil {
 		h.pools = append(h.pools, opened)

@@ -142,7 +142,7 @@ func newApp(db *pgxpool.Pool, cfg Config, handlers []inbox.Handler) (_ *App, err
 		return nil, errors.New("embedded: the pool is nil: pass one from pgxpool.New")
 	}
 	cfg = cfg.withDefaults()
-	a := &App{db: db.Config(), handlers: slices.Clone(handlers)}
+	a := &App{db: pool.ConfigOf(db), handlers: slices.Clone(handlers)}
 	cfg.Relay.BeforeConnect = a.beforeConnect
 	if a.nats, err = chooseNATS(a.db.ConnConfig, cfg); err != nil {
 		return nil, fmt.Errorf("embedded: %w", err)
@@ -209,7 +209,8 @@ func (a *App) Run(ctx context.Context) (err error) {
 	}
 	budget := node.NewBudget(ctx, node.Parts{Relay: &a.cfg.Relay, Worker: &a.cfg.Worker, Handlers: a.handlers}, limit, a.cfg.Logger)
 	own := a.db.Copy()
-	own.BeforeConnect, own.MinConns, own.MinIdleConns = a.beforeConnect, 0, 0
+	own.MinConns, own.MinIdleConns = 0, 0
+	node.UseRole(own.ConnConfig, a.role)
 	db, err := budget.OpenWorkerPool(ctx, own)
 	if err != nil {
 		return fmt.Errorf("embedded: %w", err)

@@ -228,8 +228,8 @@ END $$`
 
 func createSchema(ctx context.Context, conn *pgx.Conn) error {
 	err := database.Exec(ctx, conn, "create schema", schemaSQL)
-	if cfg := conn.Config(); database.IsForbidden(err) && strings.Contains(err.Error(), "for database") {
-		return fmt.Errorf("%w: ask an administrator to run GRANT CREATE ON DATABASE %s TO %s", err, pgx.Identifier{cfg.Database}.Sanitize(), pgx.Identifier{cfg.User}.Sanitize())
+	if login := conn.PgConn().ConnectionInfo(); database.IsForbidden(err) && strings.Contains(err.Error(), "for database") {
+		return fmt.Errorf("%w: ask an administrator to run GRANT CREATE ON DATABASE %s TO %s", err, pgx.Identifier{login.Database}.Sanitize(), pgx.Identifier{login.User}.Sanitize())
 	}
 	return err
 }

@@ -22,10 +22,10 @@ func upTables(ctx context.Context, cfg *pgx.ConnConfig, ownerOnly bool) (int, er
 			return err
 		}}, nil))
 	}
-	cfg = cfg.Copy()
-	database.LastingDriver(cfg)
-	database.LastingSessions(&cfg.Config, sessionSettings)
-	db := stdlib.OpenDB(*cfg, stdlib.OptionAfterConnect(becomeOwner))
+	db, err := openForGoose(cfg)
+	if err != nil {
+		return 0, err
+	}
 	defer func() { _ = db.Close() }() // every transaction has ended by then
 	p, err := goose.NewProvider(goose.DialectPostgres, db, nil, goose.WithGoMigrations(steps...),
 		goose.WithTableName("jetbox.migration"), goose.WithSessionLocker(sessionLocker{}), goose.WithDisableGlobalRegistry(true))
@@ -37,6 +37,30 @@ func upTables(ctx context.Context, cfg *pgx.ConnConfig, ownerOnly bool) (int, er
 		results = part.Applied
 	}
 	return len(results), err
+}
+
+// openForGoose returns a database whose connections have a session of their own, and act as the owner of the schema.
+func openForGoose(cfg *pgx.ConnConfig) (*sql.DB, error) {
+	cfg = database.Editable(cfg)
+	database.LastingDriver(cfg)
+	database.LastingSessions(cfg, sessionSettings)
+	if cfg.Connect2Options == nil {
+		return stdlib.OpenDB(*cfg, stdlib.OptionAfterConnect(becomeOwner)), nil
+	}
+	options, err := database.Connect2Options(cfg)
+	if err != nil {
+		return nil, err
+	}
+	hook := options.AfterConnect
+	options.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error {
+		if hook != nil {
+			if err := hook(ctx, conn); err != nil {
+				return err
+			}
+		}
+		return becomeOwner(ctx, conn)
+	}
+	return stdlib.OpenDB2(cfg.Connect2String, stdlib.Options2{Connection: options}), nil
 }
 
 // sessionLocker is the lock that goose holds while it applies numbered files.

@@ -176,7 +176,6 @@ func (l *leader) connect(ctx context.Context, role string, params map[string]str
 	if err != nil {
 		return nil, err
 	}
-	db = db.Copy()
 	db.OnNotice = l.noticeExpiry(db.OnNotice)
 	return postgres.Connect(ctx, db, role, params)
 }

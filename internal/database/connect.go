@@ -31,15 +31,15 @@ var ErrParameter = errors.New("the database URL has an unknown parameter or an i
 
 // Open opens a connection for jetbox's own statements, which may go through any pooler. It does not change cfg.
 func Open(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
-	cfg = cfg.Copy()
+	cfg = Editable(cfg)
 	OwnDriver(cfg)
-	OwnSessions(&cfg.Config)
+	OwnSessions(cfg)
 	AwaitSession(&cfg.Config)
 	conn, err := connect(ctx, cfg)
 	if err != nil || cfg.DefaultQueryExecMode != pgx.QueryExecModeCacheStatement {
 		return conn, err
 	}
-	shared, err := sharesSession(ctx, conn.PgConn(), &cfg.Config)
+	shared, err := sharesSession(ctx, conn.PgConn(), cfg)
 	if err == nil && !shared {
 		return conn, nil
 	}
@@ -89,17 +89,17 @@ func MayHaveTimedOut(conn *pgconn.PgConn, idle time.Duration) bool {
 // OpenSession opens a connection that has a session of its own, with the settings of LastingSessions, or returns
 // ErrPooler. It does not change cfg.
 func OpenSession(ctx context.Context, cfg *pgx.ConnConfig, settings map[string]string) (*pgx.Conn, error) {
-	cfg = cfg.Copy()
+	cfg = Editable(cfg)
 	LastingDriver(cfg)
 	AwaitSession(&cfg.Config)
-	LastingSessions(&cfg.Config, settings)
+	LastingSessions(cfg, settings)
 	return connect(ctx, cfg)
 }
 
 func connect(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
-	conn, err := pgx.ConnectConfig(ctx, cfg)
+	conn, err := dial(ctx, cfg)
 	for tries := 0; errors.Is(err, errOutdatedSession) && tries < 100; tries++ {
-		conn, err = pgx.ConnectConfig(ctx, cfg)
+		conn, err = dial(ctx, cfg)
 	}
 	if errors.Is(err, ErrPooler) {
 		return nil, ErrPooler
@@ -153,7 +153,7 @@ func Connect(ctx context.Context, cfg *pgx.ConnConfig, patience time.Duration) (
 // answered reports whether retrying is pointless: the server rejected the connection, and is neither starting up nor
 // out of connections.
 func answered(err error) bool {
-	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
+	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok || isInvalidInput(err) {
 		return true
 	}
 	code := Code(err)

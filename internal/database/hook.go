@@ -12,7 +12,7 @@ type BeforeConnect func(context.Context, *pgx.ConnConfig) error
 
 // Apply returns a copy of cfg that the hook has changed. The hook may be nil.
 func (hook BeforeConnect) Apply(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.ConnConfig, error) {
-	cfg = cfg.Copy()
+	cfg = Editable(cfg)
 	if hook == nil {
 		return cfg, nil
 	}

@@ -57,7 +57,7 @@ type probeResult struct {
 // SharesSession reports whether conn goes through a pooler that hands its session to other clients between transactions.
 // It changes nothing in the session.
 func SharesSession(ctx context.Context, conn *pgx.Conn) (bool, error) {
-	return sharesSession(ctx, conn.PgConn(), &conn.Config().Config)
+	return sharesSession(ctx, conn.PgConn(), conn.Config())
 }
 
 // IsDirect reports whether conn is known to have no pooler. That is known once SharesSession has been called.
@@ -65,10 +65,10 @@ func IsDirect(conn *pgconn.PgConn) bool { return conn.CustomData()[directKey] !=
 
 // RequireSession returns ErrPooler unless conn has a session of its own.
 func RequireSession(ctx context.Context, conn *pgx.Conn) error {
-	return requireSession(ctx, conn.PgConn(), &conn.Config().Config)
+	return requireSession(ctx, conn.PgConn(), conn.Config())
 }
 
-func requireSession(ctx context.Context, conn *pgconn.PgConn, cfg *pgconn.Config) error {
+func requireSession(ctx context.Context, conn *pgconn.PgConn, cfg *pgx.ConnConfig) error {
 	shared, err := sharesSession(ctx, conn, cfg)
 	if shared {
 		return ErrPooler
@@ -76,7 +76,7 @@ func requireSession(ctx context.Context, conn *pgconn.PgConn, cfg *pgconn.Config
 	return err
 }
 
-func sharesSession(ctx context.Context, conn *pgconn.PgConn, cfg *pgconn.Config) (bool, error) {
+func sharesSession(ctx context.Context, conn *pgconn.PgConn, cfg *pgx.ConnConfig) (bool, error) {
 	if IsDirect(conn) {
 		return false, nil
 	}
@@ -88,7 +88,8 @@ func sharesSession(ctx context.Context, conn *pgconn.PgConn, cfg *pgconn.Config)
 		conn.CustomData()[directKey] = true
 		return false, nil
 	}
-	key := [3]string{conn.Conn().RemoteAddr().String(), cfg.User, cfg.Database}
+	login := conn.ConnectionInfo()
+	key := [3]string{conn.Conn().RemoteAddr().String(), login.User, login.Database}
 	if known, ok := probes.Load(key); ok {
 		if r, _ := known.(probeResult); time.Since(r.at) < probeValid {
 			return r.shared, nil
@@ -104,9 +105,8 @@ func sharesSession(ctx context.Context, conn *pgconn.PgConn, cfg *pgconn.Config)
 // probe finds out the mode of the pooler behind conn, whose last statement ran in the server process pid. In session
 // mode, each connection always reaches the same process, and no two connections reach the same one. In transaction mode,
 // a pooler that reuses its most recent server connection breaks the second rule, and any other pooler breaks the first.
-func probe(ctx context.Context, conn *pgconn.PgConn, cfg *pgconn.Config, pid string) (shared bool, err error) {
-	cfg = cfg.Copy()
-	cfg.AfterConnect = nil
+func probe(ctx context.Context, conn *pgconn.PgConn, cfg *pgx.ConnConfig, pid string) (shared bool, err error) {
+	cfg = withoutSetUp(cfg)
 	owners := map[string]*pgconn.PgConn{pid: conn}
 	sample := func(ctx context.Context, c *pgconn.PgConn) error {
 		var previous string
@@ -125,10 +125,10 @@ func probe(ctx context.Context, conn *pgconn.PgConn, cfg *pgconn.Config, pid str
 	}
 	for i := 0; i < witnesses && !shared && err == nil; i++ {
 		limited, cancel := context.WithTimeout(ctx, probeTimeout)
-		var witness *pgconn.PgConn
-		if witness, err = pgconn.ConnectConfig(limited, cfg); err == nil {
+		var witness *pgx.Conn
+		if witness, err = dial(limited, cfg); err == nil {
 			defer func() { _ = witness.Close(ctx) }() // nothing was written, so the error does not matter
-			err = sample(limited, witness)
+			err = sample(limited, witness.PgConn())
 		}
 		cancel()
 	}

@@ -44,13 +44,13 @@ var sessionNeeds = map[string]string{
 
 // OwnSessions gives each new direct session of cfg the settings that our statements need. Sessions behind a connection
 // pooler are left as they are.
-func OwnSessions(cfg *pgconn.Config) {
+func OwnSessions(cfg *pgx.ConnConfig) {
 	onConnect(cfg, func(ctx context.Context, conn *pgconn.PgConn) error { return setIfDirect(ctx, conn, nil) })
 }
 
 // LastingSessions is like OwnSessions, but for connections that hold locks or listen, and it adds the settings in more.
 // It also accepts a pooler in session mode. Connecting through any other pooler fails with ErrPooler.
-func LastingSessions(cfg *pgconn.Config, more map[string]string) {
+func LastingSessions(cfg *pgx.ConnConfig, more map[string]string) {
 	onConnect(cfg, func(ctx context.Context, conn *pgconn.PgConn) error {
 		if err := setIfDirect(ctx, conn, more); err != nil || conn.CustomData()[directKey] != nil {
 			return err
@@ -74,13 +74,15 @@ func setIfDirect(ctx context.Context, conn *pgconn.PgConn, more map[string]strin
 	return err
 }
 
+// setUpKey is the key in the CustomData of a connection for the function that has set up its session.
+const setUpKey = "jetbox.session"
+
 // onConnect calls setUp first in each new session of cfg. If onConnect is called twice for cfg, only the later setUp runs.
-func onConnect(cfg *pgconn.Config, setUp func(context.Context, *pgconn.PgConn) error) {
-	const done = "jetbox.session"
+func onConnect(cfg *pgx.ConnConfig, setUp pgconn.AfterConnectFunc) {
 	before := cfg.AfterConnect
 	cfg.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
-		if conn.CustomData()[done] == nil {
-			conn.CustomData()[done] = true
+		if conn.CustomData()[setUpKey] == nil {
+			conn.CustomData()[setUpKey] = setUp
 			if err := setUp(ctx, conn); err != nil {
 				return fmt.Errorf("set up the session: %w", err)
 			}
@@ -90,6 +92,14 @@ func onConnect(cfg *pgconn.Config, setUp func(context.Context, *pgconn.PgConn) e
 		}
 		return nil
 	}
+}
+
+// repeatSetUp restores the settings of OwnSessions or LastingSessions after a hook of the application, if conn has had them.
+func repeatSetUp(ctx context.Context, conn *pgconn.PgConn) error {
+	if setUp, ok := conn.CustomData()[setUpKey].(pgconn.AfterConnectFunc); ok {
+		return setUp(ctx, conn)
+	}
+	return nil
 }
 
 // sessionSQL leaves out the settings that this version of Postgres, or its platform, does not support.

@@ -159,7 +159,7 @@ func TestBrowser_EachAlertLeadsToItsJobs(t *testing.T) {
 // serveDashboard starts a dashboard that has only the privileges of jetbox_api, and returns its URL.
 func (l *lab) serveDashboard() string {
 	cfg := l.db.Config()
-	database.OwnSessions(&cfg.ConnConfig.Config)
+	database.OwnSessions(cfg.ConnConfig)
 	cfg.ConnConfig.RuntimeParams["role"] = "jetbox_api"
 	db, err := pgxpool.NewWithConfig(l.t.Context(), cfg)
 	l.must(err)

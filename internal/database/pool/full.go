@@ -3,9 +3,11 @@ package pool
 import (
 	"context"
 	"errors"
+	"math"
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
@@ -22,14 +24,28 @@ type fullPooler struct {
 
 const growEvery = 15 * time.Second
 
-// admit prepares cfg for a new connection. It waits until the next attempt is allowed, and fails only after the connect
-// timeout, which gives Acquire time to find an existing connection.
-func (p *fullPooler) admit(ctx context.Context, cfg *pgconn.Config) error {
+// admit waits until the next attempt to connect is allowed. It fails only after the connect timeout, which gives Acquire time to find
+// an existing connection.
+func (p *fullPooler) admit(ctx context.Context, timeout time.Duration) error {
 	for start := time.Now(); !p.mayTry(); {
-		if time.Since(start) > cfg.ConnectTimeout || !wait.Sleep(ctx, slowConnect) {
+		if time.Since(start) > timeout || !wait.Sleep(ctx, slowConnect) {
 			return database.ErrNoSession
 		}
 	}
+	return nil
+}
+
+// TraceConnectStart calls admit for a pool from pgxpool.New2, which has no BeforeConnect hook, and whose connect timeout ends ctx.
+func (p *fullPooler) TraceConnectStart(ctx context.Context, _ pgx.TraceConnectStartData) context.Context {
+	_ = p.admit(ctx, math.MaxInt64) // fails only if ctx is done, which pgx then reports
+	return ctx
+}
+
+// TraceConnectEnd implements pgx.ConnectTracer.
+func (*fullPooler) TraceConnectEnd(context.Context, pgx.TraceConnectEndData) {}
+
+// watch notes whether each connection of cfg gets a session. Call database.AwaitSession first.
+func (p *fullPooler) watch(cfg *pgconn.Config) {
 	validate := cfg.ValidateConnect
 	cfg.ValidateConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
 		err := validate(ctx, conn)
@@ -40,7 +56,6 @@ func (p *fullPooler) admit(ctx context.Context, cfg *pgconn.Config) error {
 		}
 		return err
 	}
-	return nil
 }
 
 // mayTry reports whether the caller may open a connection. A pool that has no connections tries more often.

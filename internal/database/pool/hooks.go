@@ -4,10 +4,13 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"weak"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 )
@@ -33,25 +36,48 @@ type recorder struct {
 
 const recorderKey = "jetbox.recorder"
 
-// recordHooks starts a recording as soon as the connection that cfg describes has been opened. endRecording stops it.
-func recordHooks(cfg *pgconn.Config) {
-	r, first := &recorder{prepared: map[string]statement{}}, new(sync.Once)
-	build, hook, onError := cfg.BuildFrontend, cfg.AfterConnect, cfg.OnPgError
-	cfg.BuildFrontend = func(in io.Reader, out io.Writer) *pgproto3.Frontend { return build(in, io.MultiWriter(r, out)) }
-	cfg.OnPgError = func(conn *pgconn.PgConn, e *pgconn.PgError) bool {
-		if r.on.Load() { // a hook may ignore the error, such as for an optional type
+// addRecorder changes the callbacks of a configuration, so that each of its connections gets a recorder, which records afterConnect.
+func addRecorder(buildFrontend *pgconn.BuildFrontendFunc, afterConnect *pgconn.AfterConnectFunc, onPgError *pgconn.PgErrorHandler) {
+	build, hook, onError := *buildFrontend, *afterConnect, *onPgError
+	var recorders sync.Map // by frontend, because a frontend is built without its connection
+	*buildFrontend = func(in io.Reader, out io.Writer) *pgproto3.Frontend {
+		r := &recorder{prepared: map[string]statement{}}
+		frontend := build(in, io.MultiWriter(r, out))
+		key := weak.Make(frontend)
+		recorders.Store(key, r)
+		runtime.AddCleanup(frontend, recorders.Delete, any(key))
+		return frontend
+	}
+	*onPgError = func(conn *pgconn.PgConn, e *pgconn.PgError) bool {
+		if r, ok := conn.CustomData()[recorderKey].(*recorder); ok && r.on.Load() { // a hook may ignore the error, such as for an optional type
 			r.sent = r.sent[:r.succeeded]
 		}
 		return onError == nil || onError(conn, e)
 	}
-	cfg.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
-		first.Do(func() { // the application may open further connections with this connection's configuration
-			conn.CustomData()[recorderKey] = r
-			r.on.Store(true)
-		})
+	*afterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
+		conn.CustomData()[recorderKey], _ = recorders.Load(weak.Make(conn.Frontend()))
+		defer record(conn)()
 		if hook == nil {
 			return nil
 		}
+		return hook(ctx, conn)
+	}
+}
+
+// record records the statements of conn until stop is called.
+func record(conn *pgconn.PgConn) (stop func()) {
+	r := conn.CustomData()[recorderKey].(*recorder)
+	r.on.Store(true)
+	return func() { r.on.Store(false) }
+}
+
+// recorded returns a hook that records the statements of hook, which may be nil.
+func recorded(hook func(context.Context, *pgx.Conn) error) func(context.Context, *pgx.Conn) error {
+	return func(ctx context.Context, conn *pgx.Conn) error {
+		if hook == nil {
+			return nil
+		}
+		defer record(conn.PgConn())()
 		return hook(ctx, conn)
 	}
 }
@@ -81,10 +107,9 @@ func (r *recorder) Write(messages []byte) (int, error) {
 	return len(messages), nil
 }
 
-// endRecording gives conn its Session.
-func endRecording(conn *pgconn.PgConn, last *spare) {
+// startSession gives conn its Session, after its last hook has run.
+func startSession(conn *pgconn.PgConn, last *spare) {
 	r := conn.CustomData()[recorderKey].(*recorder)
-	r.on.Store(false)
 	conn.CustomData()[sessionKey] = &Session{setUp: r.sent, spare: last}
 }
 

@@ -23,6 +23,13 @@ const (
 	checkEvery = 6 * time.Second
 )
 
+// ConfigOf returns a copy of the configuration of db that can be changed and passed to New, even if db is from pgxpool.New2.
+func ConfigOf(db *pgxpool.Pool) *pgxpool.Config {
+	cfg := db.Config()
+	cfg.ConnConfig = database.Editable(cfg.ConnConfig)
+	return cfg
+}
+
 // New returns a pool whose connections may go through any pooler. It does not wait for Postgres, and does not change cfg.
 // The sessions have the database's settings, unless the caller has applied database.OwnSessions to cfg.
 func New(ctx context.Context, cfg *pgxpool.Config) (*pgxpool.Pool, error) {
@@ -30,7 +37,7 @@ func New(ctx context.Context, cfg *pgxpool.Config) (*pgxpool.Pool, error) {
 }
 
 // NewWithExtra is like New, but a busy pool may open up to n connections beyond cfg.MaxConns while Postgres has room for them.
-func NewWithExtra(ctx context.Context, cfg *pgxpool.Config, n int32) (*pgxpool.Pool, error) {
+func NewWithExtra(ctx context.Context, cfg *pgxpool.Config, n int32) (db *pgxpool.Pool, err error) {
 	cfg = cfg.Copy()
 	growing, background := &growth{line: make(chan struct{}, 1), extra: extra{regular: math.MaxInt32}}, make(backgroundLimit, MaxBackground)
 	if n > 0 {
@@ -50,8 +57,6 @@ func NewWithExtra(ctx context.Context, cfg *pgxpool.Config, n int32) (*pgxpool.P
 	tracers.PoolAcquireTracers = append(tracers.PoolAcquireTracers, background, growing, last)
 	tracers.PoolReleaseTracers = append(tracers.PoolReleaseTracers, background)
 	cfg.ConnConfig.Tracer = tracers
-	var pooler fullPooler
-	prepareConnections(cfg, tracer, &pooler)
 	trackSessions(cfg, last)
 	if cfg.ShouldPing == nil {
 		cfg.ShouldPing = func(ctx context.Context, p pgxpool.ShouldPingParams) bool {
@@ -60,7 +65,14 @@ func NewWithExtra(ctx context.Context, cfg *pgxpool.Config, n int32) (*pgxpool.P
 		}
 	}
 	dropReadOnly(cfg)
-	db, err := pgxpool.NewWithConfig(ctx, cfg)
+	var pooler fullPooler
+	if cfg.New2Options == nil {
+		prepareConnections(cfg, tracer, &pooler)
+		db, err = pgxpool.NewWithConfig(ctx, cfg)
+	} else {
+		tracers.ConnectTracers = append(tracers.ConnectTracers, &pooler)
+		db, err = new2(ctx, cfg, &pooler)
+	}
 	pooler.db.Store(db)
 	last.db.Store(db)
 	return db, err
@@ -87,19 +99,36 @@ func prepareConnections(cfg *pgxpool.Config, tracer pgx.QueryTracer, pooler *ful
 		}
 		database.AwaitSession(&next.Config)
 		next.DefaultQueryExecMode = pgx.QueryExecMode(mode.Load())
-		recordHooks(&next.Config)
-		return pooler.admit(ctx, &next.Config)
+		addRecorder(&next.BuildFrontend, &next.AfterConnect, &next.OnPgError)
+		pooler.watch(&next.Config)
+		return pooler.admit(ctx, next.ConnectTimeout)
 	}
+}
+
+// new2 opens a pool whose configuration comes from pgxpool.New2. Such a pool cannot change its query mode after its first connection,
+// so it prepares its statements if the application's pool does.
+func new2(ctx context.Context, cfg *pgxpool.Config, pooler *fullPooler) (*pgxpool.Pool, error) {
+	database.AwaitSession(&cfg.ConnConfig.Config)
+	pooler.watch(&cfg.ConnConfig.Config)
+	conn, err := database.Connect2Options(cfg.ConnConfig)
+	if err != nil {
+		return nil, err
+	}
+	addRecorder(&conn.BuildFrontend, &conn.ConnectOptions2.AfterConnect, &conn.OnPgError)
+	conn.AfterConnect = recorded(conn.AfterConnect)
+	options := *cfg.New2Options
+	options.Connection = conn
+	options.MaxConns, options.MinConns, options.MinIdleConns = cfg.MaxConns, &cfg.MinConns, &cfg.MinIdleConns
+	options.MaxConnIdleTime, options.HealthCheckPeriod = &cfg.MaxConnIdleTime, cfg.HealthCheckPeriod
+	options.AfterConnect, options.PrepareConn, options.BeforeClose, options.ShouldPing = cfg.AfterConnect, cfg.PrepareConn, cfg.BeforeClose, cfg.ShouldPing
+	return pgxpool.New2(ctx, cfg.ConnString(), options)
 }
 
 // trackSessions gives each connection its Session once the hooks have run, and ends that session with the connection.
 func trackSessions(cfg *pgxpool.Config, last *spare) {
-	afterConnect, beforeClose := cfg.AfterConnect, cfg.BeforeClose
+	afterConnect, beforeClose := recorded(cfg.AfterConnect), cfg.BeforeClose
 	cfg.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error {
-		defer endRecording(conn.PgConn(), last)
-		if afterConnect == nil {
-			return nil
-		}
+		defer startSession(conn.PgConn(), last)
 		return afterConnect(ctx, conn)
 	}
 	cfg.BeforeClose = func(conn *pgx.Conn) {

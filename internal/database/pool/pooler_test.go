@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/internal/database"
@@ -87,5 +88,37 @@ func TestPool_ReplacesAConnectionAfterAShortIdleTimeout(t *testing.T) {
 	})
 	if err := db.Ping(t.Context()); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestPool_FromNew2WaitsBeforeItConnectsToAFullPoolerAgain(t *testing.T) {
+	t.Parallel()
+	bouncer := testenv.StartPgBouncer(t, testenv.Database(t).Config().ConnConfig, "session", 1)
+	var logins atomic.Int32
+	options := pgxpool.Options{ConnectTimeout: new(5 * time.Second)}
+	options.Connection.PasswordProvider = func(context.Context, pgconn.ConnectionInfo) (string, error) {
+		logins.Add(1)
+		return "", nil
+	}
+	application, err := pgxpool.New2(t.Context(), bouncer.URL, options)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer application.Close()
+	db, err := pool.New(t.Context(), pool.ConfigOf(application))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer db.Close()
+	only, err := db.Acquire(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer only.Release()
+	if err := db.Ping(t.Context()); !errors.Is(err, database.ErrNoSession) {
+		t.Errorf("a second connection returned %v, want ErrNoSession", err)
+	}
+	if err := db.Ping(t.Context()); err == nil || logins.Load() != 2 {
+		t.Errorf("a third connection returned %v after %d logins, want an error after the first two", err, logins.Load())
 	}
 }

@@ -64,7 +64,7 @@ func setting(t *testing.T, db database.DB, name string) (value string) {
 func TestOwnSessions_SayWhatOurStatementsNeedWhateverTheDatabaseSays(t *testing.T) {
 	t.Parallel()
 	db := strangeDatabase(t)
-	database.OwnSessions(&db.Config)
+	database.OwnSessions(db)
 	conn := connect(t, db)
 	for name, want := range map[string]string{
 		"row_security": "off", "statement_timeout": "0", "lock_timeout": "0", "idle_session_timeout": "0",
@@ -80,8 +80,8 @@ func TestOwnSessions_SayWhatOurStatementsNeedWhateverTheDatabaseSays(t *testing.
 func TestLastingSessions_HaveSettingsOfTheirOwn(t *testing.T) {
 	t.Parallel()
 	db := strangeDatabase(t)
-	database.OwnSessions(&db.Config) // as jetbox relay reads its URL
-	database.LastingSessions(&db.Config, map[string]string{"idle_session_timeout": "5min", "of_a_later_postgres": "on"})
+	database.OwnSessions(db) // as jetbox relay reads its URL
+	database.LastingSessions(db, map[string]string{"idle_session_timeout": "5min", "of_a_later_postgres": "on"})
 	conn := connect(t, db)
 	if got := setting(t, conn, "idle_session_timeout") + " " + setting(t, conn, "row_security"); got != "5min off" {
 		t.Errorf("settings are %s, want 5min off", got)

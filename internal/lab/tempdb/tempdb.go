@@ -71,7 +71,7 @@ func Create(ctx context.Context, server *pgxpool.Config, dir, name string, setti
 
 func createOn(ctx context.Context, server *pgxpool.Config, name string) (*Database, error) {
 	cfg := server.Copy()
-	database.OwnSessions(&cfg.ConnConfig.Config) // the admin connection must survive being idle until Drop
+	database.OwnSessions(cfg.ConnConfig) // the admin connection must survive being idle until Drop
 	admin, err := pgx.ConnectConfig(ctx, cfg.ConnConfig)
 	if err != nil {
 		return nil, fmt.Errorf("connect to Postgres: %w", err)
