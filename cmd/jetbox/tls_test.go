@@ -122,3 +122,16 @@ func TestDatabase_ChecksTheServersCertificate(t *testing.T) {
 	s.show(ours.Leaf("127.0.0.1", time.Now().Add(-time.Minute)))
 	s.refuses("127.0.0.1", ours.File, "certificate has expired")
 }
+
+func TestDatabase_ChecksTheHostNameUnderVerifyCAWithoutARootCertificate(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	s := startTLSServer(t)
+	s.show(testenv.NewAuthority(t).Leaf("127.0.0.1", time.Now().Add(time.Hour)))
+	u := *s.url
+	u.Host, u.RawQuery = "localhost:"+u.Port(), "sslmode=verify-ca"
+	testenv.Eventually(t, "a final refusal of the host name", func() bool {
+		code, _, stderr := invoke(t, vars{"DATABASE_URL": u.String()}, "migrate", "up", "--wait", "0s")
+		return code == exitFailure && strings.Contains(stderr, "wanted to match localhost")
+	})
+}

@@ -3,6 +3,7 @@ package database
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"slices"
@@ -153,11 +154,18 @@ func Connect(ctx context.Context, cfg *pgx.ConnConfig, patience time.Duration) (
 // answered reports whether retrying is pointless: the server rejected the connection, and is neither starting up nor
 // out of connections.
 func answered(err error) bool {
-	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok || isInvalidInput(err) {
+	if isBadCertificate(err) || isInvalidInput(err) {
 		return true
 	}
 	code := Code(err)
 	return code != "" && !strings.HasPrefix(code, "57P") && !strings.HasPrefix(code, "53")
+}
+
+// isBadCertificate reports whether the server's certificate was refused. Where pgx verifies it in place of package tls, the error is
+// that of package x509.
+func isBadCertificate(err error) bool {
+	return errors.As(err, new(*tls.CertificateVerificationError)) || errors.As(err, new(x509.HostnameError)) ||
+		errors.As(err, new(x509.UnknownAuthorityError)) || errors.As(err, new(x509.CertificateInvalidError))
 }
 
 // limitsSQL lists the connection limits of the server, the database and the role. The last two do not apply to a superuser.

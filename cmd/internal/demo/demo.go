@@ -57,7 +57,7 @@ func (c Config) withDefaults() Config {
 func (c Config) Validate() error {
 	switch on := c.Database; {
 	case on != nil && on.ConnConfig.TLSConfig != nil && !on.ConnConfig.TLSConfig.InsecureSkipVerify:
-		return errors.New("sslmode=verify-full does not work in the demo, because the relay and a worker reach Postgres through a local proxy: use verify-ca")
+		return errors.New("sslmode=verify-full does not work in the demo, because the relay and a worker reach Postgres through a local proxy: use verify-ca with sslrootcert")
 	case c.Orders < 0:
 		return fmt.Errorf("the number of orders is %d, but must not be negative", c.Orders)
 	case c.Break != "" && c.Break != AckBeforeCommit:
