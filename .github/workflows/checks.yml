@@ -46,7 +46,7 @@ jobs:
       matrix:
         step: ${{ fromJSON(needs.plan.outputs.steps) }}
     container: # Debian, in which .ci/run may install what it needs
-      image: golang:1.26 # the release in go.mod; the step "newest" downloads the newest
+      image: golang:1.26 # the Go version in go.mod; the step "newest" downloads the newest Go itself
       options: --shm-size=1g # for Chromium and Postgres
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1

@@ -161,8 +161,8 @@ func answered(err error) bool {
 	return code != "" && !strings.HasPrefix(code, "57P") && !strings.HasPrefix(code, "53")
 }
 
-// isBadCertificate reports whether the server's certificate was refused. Where pgx verifies it in place of package tls, the error is
-// that of package x509.
+// isBadCertificate reports whether the server's certificate was refused. When pgx verifies the certificate itself, as with verify-ca,
+// it returns an x509 error instead of a tls error.
 func isBadCertificate(err error) bool {
 	return errors.As(err, new(*tls.CertificateVerificationError)) || errors.As(err, new(x509.HostnameError)) ||
 		errors.As(err, new(x509.UnknownAuthorityError)) || errors.As(err, new(x509.CertificateInvalidError))

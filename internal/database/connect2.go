@@ -13,9 +13,9 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// pgx has two kinds of configuration. One comes from ParseConfig, and has fields that can be changed. The other comes from pgx.Connect2 or
-// pgxpool.New2: it holds only their arguments, and pgx ignores its fields. jetbox changes the fields of both kinds. For the second kind,
-// Editable fills them from the arguments, and Connect2Options turns them into arguments again.
+// pgx has two kinds of configuration. The kind from ParseConfig has fields that can be changed. The kind from pgx.Connect2 or pgxpool.New2
+// only stores the arguments of that call, and pgx ignores its fields. jetbox changes the fields of both kinds. For the second kind,
+// Editable fills the fields from the stored arguments, and Connect2Options converts the fields back.
 
 // Editable returns a copy of cfg whose hooks, query mode and RuntimeParams can be changed, whichever function of pgx has created cfg.
 func Editable(cfg *pgx.ConnConfig) *pgx.ConnConfig {
@@ -44,7 +44,7 @@ func Editable(cfg *pgx.ConnConfig) *pgx.ConnConfig {
 // resolveQueryMode sets the query mode and the cache sizes, which the configuration of a pool from pgxpool.New2 leaves empty.
 func resolveQueryMode(cfg *pgx.ConnConfig) {
 	parsed, err := pgx.ParseConfig(cfg.Connect2String)
-	if err != nil { // Connect2 may accept the string nevertheless, and reports the error if it does not
+	if err != nil { // Connect2 uses a different parser, and reports the error itself if the string is invalid
 		parsed = &pgx.ConnConfig{DefaultQueryExecMode: pgx.QueryExecModeCacheDescribe, DescriptionCacheCapacity: cacheCapacity}
 	}
 	options := cfg.Connect2Options
@@ -94,7 +94,7 @@ func Connect2Options(cfg *pgx.ConnConfig) (pgx.ConnectOptions2, error) {
 }
 
 // setParameters returns a hook that sets the run-time parameters, and then calls next unless that is nil. pgx.Connect2 has no option
-// that sends parameters with the login.
+// that sends parameters in the startup message.
 func setParameters(parameters map[string]string, next pgconn.AfterConnectFunc) pgconn.AfterConnectFunc {
 	return func(ctx context.Context, conn *pgconn.PgConn) error {
 		for _, name := range slices.Sorted(maps.Keys(parameters)) {
@@ -113,7 +113,7 @@ func setParameters(parameters map[string]string, next pgconn.AfterConnectFunc) p
 	}
 }
 
-// dial opens a connection with the function of pgx that accepts cfg, which is the result of Editable.
+// dial connects with pgx.ConnectConfig or pgx.Connect2, depending on the kind of cfg. cfg must come from Editable.
 func dial(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	if cfg.Connect2Options == nil {
 		return pgx.ConnectConfig(ctx, cfg)

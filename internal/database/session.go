@@ -94,7 +94,8 @@ func onConnect(cfg *pgx.ConnConfig, setUp pgconn.AfterConnectFunc) {
 	}
 }
 
-// repeatSetUp restores the settings of OwnSessions or LastingSessions after a hook of the application, if conn has had them.
+// repeatSetUp reapplies the settings of OwnSessions or LastingSessions, which an application's hook may have overwritten. It does nothing
+// on other connections.
 func repeatSetUp(ctx context.Context, conn *pgconn.PgConn) error {
 	if setUp, ok := conn.CustomData()[setUpKey].(pgconn.AfterConnectFunc); ok {
 		return setUp(ctx, conn)

@@ -35,7 +35,7 @@ func (p *fullPooler) admit(ctx context.Context, timeout time.Duration) error {
 	return nil
 }
 
-// TraceConnectStart calls admit for a pool from pgxpool.New2, which has no BeforeConnect hook, and whose connect timeout ends ctx.
+// TraceConnectStart calls admit for a pool from pgxpool.New2, which has no BeforeConnect hook. ctx already carries the connect timeout.
 func (p *fullPooler) TraceConnectStart(ctx context.Context, _ pgx.TraceConnectStartData) context.Context {
 	_ = p.admit(ctx, math.MaxInt64) // fails only if ctx is done, which pgx then reports
 	return ctx

@@ -36,10 +36,11 @@ type recorder struct {
 
 const recorderKey = "jetbox.recorder"
 
-// addRecorder changes the callbacks of a configuration, so that each of its connections gets a recorder, which records afterConnect.
+// addRecorder changes the callbacks of a configuration, so that each of its connections gets a recorder. It also records the
+// statements that afterConnect sends.
 func addRecorder(buildFrontend *pgconn.BuildFrontendFunc, afterConnect *pgconn.AfterConnectFunc, onPgError *pgconn.PgErrorHandler) {
 	build, hook, onError := *buildFrontend, *afterConnect, *onPgError
-	var recorders sync.Map // by frontend, because a frontend is built without its connection
+	var recorders sync.Map // keyed by frontend, because BuildFrontend does not receive the connection
 	*buildFrontend = func(in io.Reader, out io.Writer) *pgproto3.Frontend {
 		r := &recorder{prepared: map[string]statement{}}
 		frontend := build(in, io.MultiWriter(r, out))

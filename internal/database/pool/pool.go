@@ -105,8 +105,8 @@ func prepareConnections(cfg *pgxpool.Config, tracer pgx.QueryTracer, pooler *ful
 	}
 }
 
-// new2 opens a pool whose configuration comes from pgxpool.New2. Such a pool cannot change its query mode after its first connection,
-// so it prepares its statements if the application's pool does.
+// new2 opens a pool whose configuration comes from pgxpool.New2. Without a BeforeConnect hook, the pool cannot adapt its query mode
+// to a pooler, so it uses prepared statements only if the application's pool does.
 func new2(ctx context.Context, cfg *pgxpool.Config, pooler *fullPooler) (*pgxpool.Pool, error) {
 	database.AwaitSession(&cfg.ConnConfig.Config)
 	pooler.watch(&cfg.ConnConfig.Config)
