@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -50,6 +51,21 @@ func TestApp_MigratesAndWorksWithTheHooksOfAPoolFromNew2(t *testing.T) {
 			await(t, db, "true", `SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND application_name LIKE 'jetbox relay%'`)
 		})
 	}
+}
+
+func TestApp_CallsBeforeCloseAsOftenAsAfterConnect(t *testing.T) {
+	t.Parallel()
+	var open atomic.Int32
+	db := testenv.New2(t, testenv.Database(t).Config().ConnConfig, "", pgxpool.Options{
+		AfterConnect: func(context.Context, *pgx.Conn) error { open.Add(1); return nil },
+		BeforeClose:  func(*pgx.Conn) { open.Add(-1) },
+	})
+	stop := start(t, db, embedded.Config{}, succeed("jobs.a"))
+	if open.Load() == 0 {
+		t.Error("AfterConnect has not been called")
+	}
+	stop()
+	testenv.Eventually(t, "every connection to be closed", func() bool { return open.Load() == 0 })
 }
 
 func TestRun_DoesNotWaitForAPoolFromNew2ThatCanNeverConnect(t *testing.T) {

@@ -64,6 +64,9 @@ func (s Schema) try(ctx context.Context) (role string, err error) {
 		if err := s.DB.AfterConnect(ctx, conn); err != nil {
 			return "", fmt.Errorf("AfterConnect: %w", err)
 		}
+		if s.DB.BeforeClose != nil {
+			defer s.DB.BeforeClose(conn)
+		}
 		if err := conn.QueryRow(ctx, `SELECT coalesce(nullif(current_user, session_user), '')`).Scan(&role); err != nil {
 			return "", fmt.Errorf("look up the current role: %w", err)
 		}
