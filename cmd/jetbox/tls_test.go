@@ -132,6 +132,6 @@ func TestDatabase_ChecksTheHostNameUnderVerifyCAWithoutARootCertificate(t *testi
 	u.Host, u.RawQuery = "localhost:"+u.Port(), "sslmode=verify-ca"
 	testenv.Eventually(t, "a final refusal of the host name", func() bool {
 		code, _, stderr := invoke(t, vars{"DATABASE_URL": u.String()}, "migrate", "up", "--wait", "0s")
-		return code == exitFailure && strings.Contains(stderr, "wanted to match localhost")
+		return code == exitFailure && strings.Contains(stderr, "wanted to match localhost") && strings.Contains(stderr, "sslrootcert")
 	})
 }

@@ -28,6 +28,9 @@ var ErrUnreachable = errors.New("unreachable")
 // ErrParameter means that Postgres has refused a parameter of the connection string.
 var ErrParameter = errors.New("the database URL has an unknown parameter or an invalid parameter value")
 
+// defaultConnectTimeout limits an attempt to connect if the application has set no limit. It is the default of pgxpool.
+const defaultConnectTimeout = 2 * time.Minute
+
 // This file and package pool open all of jetbox's connections, so that none of them changes a session that other clients share.
 
 // Open opens a connection for jetbox's own statements, which may go through any pooler. It does not change cfg.
@@ -114,6 +117,9 @@ func connect(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	}
 	if connecting {
 		err = realCause{err}
+	}
+	if errors.As(err, new(x509.HostnameError)) {
+		err = fmt.Errorf("%w: connect with a host name that the certificate has, or use sslmode=verify-ca with the server's CA certificate in sslrootcert", err)
 	}
 	return conn, err
 }

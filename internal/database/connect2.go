@@ -1,6 +1,7 @@
 package database
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -73,7 +74,8 @@ func Connect2Options(cfg *pgx.ConnConfig) (pgx.ConnectOptions2, error) {
 	options.StatementCacheCapacity, options.DescriptionCacheCapacity = new(cfg.StatementCacheCapacity), new(cfg.DescriptionCacheCapacity)
 	options.Tracer, options.BuildFrontend, options.BuildContextWatcherHandler = cfg.Tracer, cfg.BuildFrontend, cfg.BuildContextWatcherHandler
 	options.OnNotice, options.OnNotification, options.OnPgError = cfg.OnNotice, cfg.OnNotification, cfg.OnPgError
-	options.ConnectOptions2.AfterConnect = setParameters(maps.Clone(cfg.RuntimeParams), cfg.AfterConnect)
+	parameters := maps.Clone(cfg.RuntimeParams)
+	options.ConnectOptions2.AfterConnect = setParameters(parameters, cfg.AfterConnect)
 	if ours, theirs := cfg.ValidateConnect, options.ValidateConnect; ours != nil {
 		options.ValidateConnect = func(ctx context.Context, conn *pgconn.PgConn, info pgconn.ConnectionInfo) error {
 			if err := ours(ctx, conn); err != nil || theirs == nil {
@@ -87,7 +89,7 @@ func Connect2Options(cfg *pgx.ConnConfig) (pgx.ConnectOptions2, error) {
 			if err := hook(ctx, conn); err != nil {
 				return err
 			}
-			return repeatSetUp(ctx, conn.PgConn())
+			return setParameters(parameters, repeatSetUp)(ctx, conn.PgConn())
 		}
 	}
 	return options, nil
@@ -115,9 +117,12 @@ func setParameters(parameters map[string]string, next pgconn.AfterConnectFunc) p
 
 // dial connects with pgx.ConnectConfig or pgx.Connect2, depending on the kind of cfg. cfg must come from Editable.
 func dial(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
+	cfg.ConnectTimeout = cmp.Or(cfg.ConnectTimeout, defaultConnectTimeout)
 	if cfg.Connect2Options == nil {
 		return pgx.ConnectConfig(ctx, cfg)
 	}
+	ctx, cancel := context.WithTimeout(ctx, cfg.ConnectTimeout)
+	defer cancel()
 	options, err := Connect2Options(cfg)
 	if err != nil {
 		return nil, err

@@ -16,6 +16,8 @@ func (hook BeforeConnect) Apply(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.
 	if hook == nil {
 		return cfg, nil
 	}
+	ctx, cancel := context.WithTimeout(ctx, defaultConnectTimeout)
+	defer cancel()
 	if err := hook(ctx, cfg); err != nil {
 		return nil, fmt.Errorf("BeforeConnect: %w", err)
 	}

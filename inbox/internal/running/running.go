@@ -135,8 +135,8 @@ var workerName = sync.OnceValue(func() string {
 })
 
 // connectAs opens a connection outside of the pool, using the pool's configuration.
-func connectAs(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, error) {
-	cfg := pool.Config()
+func connectAs(ctx context.Context, db *pgxpool.Pool) (*pgx.Conn, error) {
+	cfg := pool.ConfigOf(db)
 	conn, err := database.BeforeConnect(cfg.BeforeConnect).Apply(ctx, cfg.ConnConfig)
 	if err != nil {
 		return nil, err

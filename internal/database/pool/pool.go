@@ -27,6 +27,9 @@ const (
 func ConfigOf(db *pgxpool.Pool) *pgxpool.Config {
 	cfg := db.Config()
 	cfg.ConnConfig = database.Editable(cfg.ConnConfig)
+	if options := cfg.New2Options; options != nil && options.ConnectTimeout != nil {
+		cfg.ConnConfig.ConnectTimeout = *options.ConnectTimeout
+	}
 	return cfg
 }
 

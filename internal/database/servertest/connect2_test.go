@@ -4,14 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/database/pool"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
@@ -19,7 +22,7 @@ func TestOpenSession_KeepsItsSettingsAfterAHookOfConnect2(t *testing.T) {
 	t.Parallel()
 	var options pgxpool.Options
 	options.Connection.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error {
-		_, err := conn.Exec(ctx, `SET statement_timeout = '1s'; SET app.region = home`)
+		_, err := conn.Exec(ctx, `SET statement_timeout = '1s'; SET app.region = home; SET application_name = hook`)
 		return err
 	}
 	cfg := database.Editable(testenv.New2(t, testenv.EmptyDatabase(t), "application_name=shop", options).Config().ConnConfig)
@@ -70,5 +73,45 @@ func TestConnect_RefusesAnotherDatabaseInAConfigurationOfConnect2(t *testing.T) 
 	_, err := database.Connect(t.Context(), cfg, 0)
 	if !strings.Contains(fmt.Sprint(err), "change its connection string") || errors.Is(err, database.ErrUnreachable) {
 		t.Errorf("Connect = %v, want a final error that names the fix", err)
+	}
+}
+
+func TestOpen_GivesUpAfterTheConnectTimeoutOfAPoolFromNew2(t *testing.T) {
+	t.Parallel()
+	options := pgxpool.Options{ConnectTimeout: new(50 * time.Millisecond)}
+	options.Connection.PasswordProvider = func(ctx context.Context, _ pgconn.ConnectionInfo) (string, error) {
+		if deadline, ok := ctx.Deadline(); !ok || time.Until(deadline) > *options.ConnectTimeout {
+			return "", errors.New("the provider does not have the pool's timeout")
+		}
+		<-ctx.Done()
+		return "", ctx.Err()
+	}
+	db, err := pgxpool.New2(t.Context(), "host=127.0.0.1 user=app", options)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer db.Close()
+	if _, err := database.Open(t.Context(), pool.ConfigOf(db).ConnConfig); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("Open = %v, want a timeout", err)
+	}
+}
+
+func TestOpen_HasADeadlineWithoutAConnectTimeout(t *testing.T) {
+	t.Parallel()
+	limited := errors.New("the call has a deadline")
+	check := func(ctx context.Context) error {
+		if _, ok := ctx.Deadline(); ok {
+			return limited
+		}
+		return errors.New("the call could wait indefinitely")
+	}
+	cfg := parse(t, "host=127.0.0.1 user=app connect_timeout=0")
+	cfg.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) { return nil, check(ctx) }
+	if _, err := database.Open(t.Context(), cfg); !errors.Is(err, limited) {
+		t.Errorf("Open = %v", err)
+	}
+	hook := database.BeforeConnect(func(ctx context.Context, _ *pgx.ConnConfig) error { return check(ctx) })
+	if _, err := hook.Apply(t.Context(), cfg); !errors.Is(err, limited) {
+		t.Errorf("Apply = %v", err)
 	}
 }
