@@ -50,14 +50,23 @@ func (r *rows) ColumnTypeLength(i int) (length int64, ok bool) {
 		pgtype.TextOID: math.MaxInt64, pgtype.ByteaOID: math.MaxInt64, pgtype.VarbitOID: int64(f.TypeModifier),
 		pgtype.VarcharOID: int64(f.TypeModifier - modifierOffset), pgtype.BPCharOID: int64(f.TypeModifier - modifierOffset),
 	}[f.DataTypeOID]
+	if ok && f.TypeModifier < 0 { // the column has no limit
+		length = math.MaxInt64
+	}
 	return length, ok
 }
 
 func (r *rows) ColumnTypePrecisionScale(i int) (precision, scale int64, ok bool) {
 	f := r.FieldDescriptions()[i]
-	if f.DataTypeOID != pgtype.NumericOID {
-		return 0, 0, false
+	switch f.DataTypeOID {
+	case pgtype.NumericOID:
+		if f.TypeModifier >= 0 {
+			modifier := uint32(f.TypeModifier - modifierOffset) // the precision is in the upper half, and the scale in the lower
+			return int64(modifier >> 16), int64(uint16(modifier)), true
+		}
+	case pgtype.TimestampOID, pgtype.TimestamptzOID, pgtype.TimeOID, pgtype.TimetzOID, pgtype.IntervalOID:
+		// The lower half has the digits of a second. All its bits are set if the column keeps the maximum, which is six.
+		return 0, min(int64(uint16(f.TypeModifier)), 6), true
 	}
-	modifier := uint32(f.TypeModifier - modifierOffset) // the precision is in the upper half, and the scale in the lower
-	return int64(modifier >> 16), int64(uint16(modifier)), true
+	return 0, 0, false
 }

@@ -22,7 +22,9 @@ func TestRows_MatchPgxsOwnDriverWhateverTheOutputSettings(t *testing.T) {
 			t.Fatal(err)
 		}
 		rows, err := tx.QueryContext(t.Context(), `SELECT timestamptz '2026-03-04 05:06:07+00', timestamp '2026-03-04 05:06', date '2026-03-04',
-			0.1::float8 + 0.2::float8, 0.1::float4, '\x00ff41'::bytea, 1::int2, 1.5::numeric(7, 2), 2::numeric, 'a'::varchar(9), 'b'::text, true, '0/1'::pg_lsn`)
+			0.1::float8 + 0.2::float8, 0.1::float4, '\x00ff41'::bytea, 1::int2, 1.5::numeric(7, 2), 2::numeric, 'a'::varchar(9), 'b'::text, true, '0/1'::pg_lsn,
+			'c'::varchar, 'd'::bpchar, '1'::varbit, '1'::varbit(3), '2026-03-04'::timestamp(2), '05:06'::time, '05:06+00'::timetz(0),
+			'1 day'::interval, '1 day'::interval day, '1 s'::interval second(3)`)
 		if err != nil {
 			t.Fatal(err)
 		}
