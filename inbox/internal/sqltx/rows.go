@@ -45,13 +45,21 @@ func (r *rows) Close() error {
 	return r.Err()
 }
 
-func (r *rows) Next(dest []driver.Value) error {
+// NextRow advances to the next row, or returns io.EOF.
+func (r *rows) NextRow() error {
 	if !r.ahead {
 		r.more = r.Rows.Next()
 	}
 	r.ahead = false
 	if !r.more {
 		return cmp.Or(r.Err(), io.EOF)
+	}
+	return nil
+}
+
+func (r *rows) Next(dest []driver.Value) error {
+	if err := r.NextRow(); err != nil {
+		return err
 	}
 	for i, raw := range r.RawValues() {
 		var err error
