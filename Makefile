@@ -55,15 +55,16 @@ test-slow: test-rest test-race test-systems test-model ## run all tests, with th
 
 # test-skipped and test-internal take about the same time. They run concurrently, because neither keeps two cores busy by itself.
 # Higher values of -p and -parallel waste CPU time: each test takes longer, and its relay and workers keep polling until it ends.
+# On a slow machine, tests then time out.
 test-rest: test
 	@$(MAKE) --no-print-directory -j 2 test-skipped test-internal
 
 test-skipped:
-	@$(call gotest,rest) --packages="$(filter $(call skipped,Package),$(filter-out $(RACED),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 3 -parallel 3 \
+	@$(call gotest,rest) --packages="$(filter $(call skipped,Package),$(filter-out $(RACED),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 2 -parallel 3 \
 		-run "^($$(echo $(call skipped,Test) | tr ' ' '|'))$$"
 
 test-internal:
-	@$(call gotest,internal) --packages="$(filter $(SLOW),$(filter-out $(RACED) $(RACED_SHORT),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 1 -parallel 3
+	@$(call gotest,internal) --packages="$(filter $(SLOW),$(filter-out $(RACED) $(RACED_SHORT),$(ALL)))" -- $(TESTFLAGS) -timeout 35m -p 1 -parallel 2
 	@for module in $(MODULES); do \
 		$(call gotest,module-$$(echo $$module | tr / -)) --raw-command -- go -C $$module test -json $(TESTFLAGS) ./... || exit; \
 	done

@@ -67,6 +67,7 @@ func (f *ups) start(name string, environ ...string) *exec.Cmd {
 	up.Env = append(vars{"JETBOX_IS_THIS_TEST": "1", "HTTP_ADDR": "127.0.0.1:0", "DATABASE_URL": dsn(f.db.Config().ConnConfig)}.environ(), environ...)
 	var log output
 	up.Stderr = &log
+	up.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // for its own share of CPU time: see OWN_SESSION in the Makefile
 	if err := up.Start(); err != nil {
 		f.t.Fatal(err)
 	}
