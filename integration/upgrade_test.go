@@ -3,9 +3,11 @@ package integration_test
 import (
 	"context"
 	"fmt"
+	goversion "go/version"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -147,8 +149,10 @@ func buildRelease(t *testing.T, release string) string {
 	return testenv.Cached(t, "jetbox-"+release, "jetbox", func(dir string) {
 		run(t, ".", "git", "clone", "--quiet", "--shared", "--no-checkout", module(t), dir)
 		run(t, dir, "git", "checkout", "--quiet", release)
-		// The JSON library of releases up to schema 361 does not compile with the package encoding/json/v2 of Go 1.27.
-		run(t, dir, "env", "GOEXPERIMENT=nojsonv2", "go", "build", "-ldflags=-s -w", "./cmd/jetbox")
+		if goversion.Compare(runtime.Version(), "go1.27") >= 0 { // which cannot compile the JSON library of releases up to schema 361
+			run(t, dir, "go", "get", "github.com/go-json-experiment/json@v1.27.2")
+		}
+		run(t, dir, "go", "build", "-ldflags=-s -w", "./cmd/jetbox")
 	})
 }
 
