@@ -76,7 +76,11 @@ worker: {stream: %[1]s, retry_delay: 10ms, handlers: [{subject: %[2]s, sql: app.
 				worker := l.start("worker", fmt.Sprint("worker-", sent), testenv.NATSURL(t))
 				l.address(worker)
 				l.exec(burstSQL, subject, sent, burst, kind == "unique")
-				sent += burst
+				// Wait in steps, because the whole burst can outlast one wait on a busy machine.
+				for range 5 {
+					sent += burst / 5
+					l.eventually(1, `SELECT (count(*) >= $1)::int FROM app.effect`, sent)
+				}
 				l.eventually(sent, `SELECT count(*) FROM app.effect`)
 				l.stopAndFlushStatistics(worker, relay)
 				return (l.count(readsSQL) - before) / burst
