@@ -65,7 +65,7 @@ func TestListen_LastsFromTheFirstStartUntilADeploymentRemovesIt(t *testing.T) {
 	wantOutcome(t, db, jobs[0], "done null")
 	wantOutcome(t, db, jobs[1], `done ["orders.placed","`+event.ID.String()+`","k",7]`)
 
-	start(t, db, embedded.Config{}, mail)
+	start(t, db, embedded.Config{}, mail, succeed("jobs.search"))
 	const listeners = `SELECT string_agg(DISTINCT subject, ' ') FROM jetbox.listener`
 	if got := testenv.Value[string](t, db, listeners); got != "jobs.mail jobs.search" {
 		t.Errorf("the listeners during the deployment are %q, want both", got)

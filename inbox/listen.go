@@ -16,8 +16,11 @@ import (
 // Listen returns a copy of h that gets a job for each event that matches one of the patterns. See jetbox.Publish. The jobs have the subject
 // of h, which must not contain wildcards.
 //
-// A handler listens from its worker's first start, and also while the worker is stopped. It stops listening when its program is
-// running, and none of the program's processes has the listener.
+// A handler listens from its worker's first start, and also while the worker is stopped. It stops listening once it has been deployed
+// without the listener, and no running process has the listener any more.
+//
+// A worker refuses to start with a new listener while its program has another listener for the same events that this worker lacks,
+// because a renamed handler would run twice for each event. docs/publish.md explains how to rename one.
 func (h Handler) Listen(patterns ...string) Handler {
 	h.events = slices.Concat(h.events, patterns)
 	return h

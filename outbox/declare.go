@@ -31,7 +31,7 @@ func Declare(ctx context.Context, db *pgx.ConnConfig, cfg RelayConfig, stored fu
 	var last error
 	for !cfg.Fallback {
 		err := d.run(ctx)
-		if isRefused(err) {
+		if database.IsRefused(err) {
 			return fmt.Errorf("outbox: %w", err)
 		}
 		if err != nil && ctx.Err() == nil && !wait.Alike(last, err) {
@@ -148,7 +148,7 @@ func (s *declaration) update(ctx context.Context, isNew bool) (needed bool, err 
 	switch owned := fromWorker != nil && *fromWorker; {
 	case err != nil:
 		return false, fmt.Errorf("look up the program: %w", err)
-	case isEmpty && !owned:
+	case isEmpty && (!owned || isNew && !differs):
 		return false, nil
 	case fromWorker == nil || owned && differs && (isNew || !inUse && !s.pooled):
 		s.incomplete = true

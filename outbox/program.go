@@ -125,7 +125,7 @@ WITH own AS (
 	WHERE CASE WHEN name <> @name THEN pg_try_advisory_xact_lock(hashtext('jetbox.program'), hashtext(name)) END
 ), removed AS (
 	INSERT INTO jetbox.former_handler AS f SELECT s, now() + coalesce((SELECT max(timeout) FROM jetbox.worker_handlers), '1 hour') FROM (
-		SELECT string_to_table(list[1], ' ') FROM jetbox.program, regexp_matches(streams, '[[]([^]]+)', 'g') AS list WHERE name = @name
+		SELECT string_to_table(list[1], ' ') FROM jetbox.program, regexp_matches(streams, '[[]([^]]+)', 'g') AS list WHERE name = @name AND started_at > 'epoch'
 		EXCEPT SELECT regexp_split_to_table(@streams, '[][ ]')) AS old (s) ORDER BY s
 	ON CONFLICT (pattern) DO UPDATE SET until = greatest(f.until, excluded.until)
 )

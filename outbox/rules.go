@@ -104,12 +104,10 @@ const checkConsumersSQL = `
 SELECT jetbox.check_consumers(r.key) FROM jsonb_each(@rules::jsonb) r
 WHERE NOT EXISTS (SELECT FROM jetbox.subject s WHERE s.pattern = r.key AND s.ordered >= (r.value ->> 'ordered')::boolean)`
 
-// checkConsumers returns an error, for which isRefused is true, if a new rule of p would hold for only one of several consumers.
+// checkConsumers returns an error, for which database.IsRefused is true, if a new rule of p would hold for only one of several consumers.
 func (p program) checkConsumers(ctx context.Context, conn *pgx.Conn) error {
 	if len(p.rules) == 0 {
 		return nil
 	}
 	return database.ExecTx(ctx, conn, "check the new rules", checkConsumersSQL, p.args())
 }
-
-func isRefused(err error) bool { return database.Code(err) == "JB030" }

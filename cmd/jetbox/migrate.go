@@ -16,7 +16,7 @@ import (
 )
 
 type migrateCommand struct {
-	Up     migrateUpCommand     `cmd:"" help:"Apply all pending migrations." example:"jetbox migrate up"`
+	Up     migrateUpCommand     `cmd:"" help:"Apply all pending migrations, and store the listeners of jetbox.yaml." example:"jetbox migrate up"`
 	Down   migrateDownCommand   `cmd:"" help:"Remove jetbox from the database, including all data in its tables." example:"jetbox migrate down --to 0 --yes"`
 	Status migrateStatusCommand `cmd:"" help:"List the migrations, and show which have been applied." example:"jetbox migrate status --json"`
 	SQL    migrateSQLCommand    `cmd:"" name:"sql" help:"Print the migrations as SQL for psql, goose or Flyway. This does not need a database." example:"jetbox migrate sql --from 96"`
@@ -24,7 +24,7 @@ type migrateCommand struct {
 
 type migrateFlags struct {
 	upDatabaseFlags
-	Config string        `placeholder:"FILE" help:"Configuration file with the databases, if there are several (JETBOX_CONFIG; default jetbox.yaml, if it exists)."`
+	Config string        `placeholder:"FILE" help:"Configuration file with the listeners, and the databases if there are several (JETBOX_CONFIG; default jetbox.yaml, if it exists)."`
 	Wait   time.Duration `default:"15s" help:"How long to wait for a database that is still starting."`
 }
 
@@ -35,7 +35,14 @@ func (c migrateUpCommand) Run(ctx context.Context, w console) error {
 	if err != nil {
 		return err
 	}
-	return migrateUp(ctx, w, db)
+	if err := migrateUp(ctx, w, db); err != nil {
+		return err
+	}
+	file, err := newEnvironment(w.environ).file(c.Config)
+	if err != nil {
+		return mistakes{fmt.Errorf("the listeners were not stored: %w", err)}
+	}
+	return storeListeners(ctx, w, db, file)
 }
 
 // migrateUp migrates db. It lists the files of an upgrade, but not those of a first installation.

@@ -22,6 +22,7 @@ spec:
           env:
             - name: DATABASE_URL
               valueFrom: {secretKeyRef: {name: jetbox, key: migrate}}
+            - {name: JETBOX_CONFIG, value: /etc/jetbox/jetbox.yaml} # for the listeners
           resources:
             requests: {cpu: 50m, memory: 64Mi}
             limits: {memory: 256Mi}
@@ -29,3 +30,8 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: config, mountPath: /etc/jetbox, readOnly: true}
+      volumes:
+        - name: config
+          configMap: {name: jetbox}

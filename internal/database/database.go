@@ -124,6 +124,10 @@ func Code(err error) string {
 	return e.Code
 }
 
+// IsRefused reports whether jetbox's schema has refused a rule, a schedule or a change of listeners, because it conflicts with what other
+// processes have declared.
+func IsRefused(err error) bool { return strings.HasPrefix(Code(err), "JB03") }
+
 // IsForbidden reports that the login lacks a privilege.
 func IsForbidden(err error) bool { return Code(err) == "42501" && !IsRowSecurity(err) }
 

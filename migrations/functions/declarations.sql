@@ -64,6 +64,22 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enabl
 			AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = (c.stream, c.name))) ORDER BY 1)
 $$;
 
+-- register_worker is called once before a worker stores its declaration, and returns the worker's start time. It raises JB031 if the worker
+-- must not start: see start_listeners.
+CREATE OR REPLACE FUNCTION jetbox.register_worker(declaration jsonb) RETURNS timestamptz
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+DECLARE
+	mine CONSTANT jetbox.worker_handlers := jsonb_populate_record(NULL::jetbox.worker_handlers, declaration);
+	started_at CONSTANT timestamptz := clock_timestamp();
+BEGIN
+	IF NOT mine.fallback THEN
+		INSERT INTO jetbox.program (name, from_worker) SELECT mine.program, true
+		WHERE NOT EXISTS (SELECT FROM jetbox.program p WHERE p.name = mine.program) ON CONFLICT DO NOTHING;
+		PERFORM jetbox.start_listeners(mine.program, mine.known, mine.listeners);
+	END IF;
+	RETURN started_at;
+END $$;
+
 -- declare_queue stores or renews a declaration, which is given as a JSON object with the columns of jetbox.worker_handlers. It also
 -- releases the messages that have been waiting for its handlers, and registers the consumer unless the object has the key "streamless".
 --
@@ -88,14 +104,15 @@ BEGIN
 	INTO since, contested
 	FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND d.stream = mine.stream;
 	mine.since := since;
+	mine.started_at := coalesce(mine.started_at, since);
 	mine.seen_at := clock_timestamp();
 	mine.expires_at := clock_timestamp() + CASE WHEN contested THEN interval '7 seconds' ELSE interval '90 seconds' END;
 	INSERT INTO jetbox.worker_handlers SELECT mine.*
 	ON CONFLICT (worker) DO UPDATE SET since = excluded.since, seen_at = excluded.seen_at, expires_at = excluded.expires_at;
 	PERFORM jetbox.check_new_handlers(mine.stream, mine.consumer, added) WHERE NOT declaration ? 'streamless';
 	PERFORM jetbox.forget_declarations();
-	PERFORM jetbox.update_listeners();
 	PERFORM jetbox.release_unhandled(mine);
+	PERFORM jetbox.update_listeners();
 END $$;
 
 -- withdraw_queue records that the process of a declaration has stopped taking messages.
@@ -118,12 +135,18 @@ BEGIN
 END $$;
 
 -- retire_program removes the handlers from a stopped program's declarations when an operator retires the program. Its messages then
--- wait, as they do when any handler is removed. The rows are kept because they show that the program's consumers are no longer needed.
+-- wait, as they do when any handler is removed. The rows are kept because they show that the program's consumers are no longer needed. It also
+-- removes the program's listeners, and raises JB032 if a running process of the program has one.
 CREATE OR REPLACE FUNCTION jetbox.retire_program() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
 BEGIN
 	UPDATE jetbox.worker_handlers d SET handled = '{}', known = '{}', consumers = '{}' WHERE d.program = OLD.name AND NOT jetbox.is_live(d);
-	DELETE FROM jetbox.listener l WHERE l.program = OLD.name AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE d.program = l.program AND jetbox.is_live(d));
+	PERFORM jetbox.lock_listeners();
+	IF EXISTS (SELECT FROM jetbox.declared_listener d WHERE d.program = OLD.name) THEN
+		RAISE EXCEPTION 'program % cannot be retired, because it is still running and listens to events: stop its processes first. '
+			'A process that was killed counts as running for up to 90 seconds', OLD.name USING ERRCODE = 'JB032';
+	END IF;
+	DELETE FROM jetbox.listener l WHERE l.program = OLD.name;
 	RETURN NULL;
 END $$;
 

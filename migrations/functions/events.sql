@@ -1,19 +1,5 @@
--- Events. Publishing an event enqueues an ordinary job for each handler that listens to it, so the relay and the worker know nothing about events.
-
--- update_listeners gives each running program the listeners that any of its processes declares. So a listener is removed only when the last
--- process that has it is gone, and a stopped program keeps its listeners.
-CREATE OR REPLACE FUNCTION jetbox.update_listeners() RETURNS void LANGUAGE sql AS $$
-	WITH running AS (
-		SELECT d.stream, d.program, d.listeners FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND NOT d.fallback
-	), declared AS (
-		SELECT l.subject, l.pattern, r.stream, r.program FROM running r, jsonb_to_recordset(r.listeners) AS l (subject text, pattern text)
-	), removed AS (
-		DELETE FROM jetbox.listener WHERE (subject, pattern, stream, program) IN (
-			SELECT * FROM jetbox.listener l WHERE (l.stream, l.program) IN (SELECT r.stream, r.program FROM running r)
-				AND (l.subject, l.pattern, l.stream, l.program) NOT IN (TABLE declared) FOR UPDATE OF l SKIP LOCKED)
-	)
-	INSERT INTO jetbox.listener (TABLE declared EXCEPT TABLE jetbox.listener ORDER BY 1, 2, 3, 4) ON CONFLICT DO NOTHING
-$$;
+-- Events. Publishing an event enqueues an ordinary job for each handler that listens to it, so the relay knows nothing about events.
+-- listeners.sql decides which handlers listen.
 
 -- event_route lists where events go. The subject is NULL for a stream that keeps events for other services. Postgres caches only 32
 -- regular expressions, so the prefix rules out most listeners before their expression is needed.
@@ -31,11 +17,12 @@ CREATE OR REPLACE FUNCTION jetbox.event_job_id(event uuid, event_subject text, s
 	SELECT encode(substr(uuid_send(event), 1, 9) || substr(sha256(uuid_send(event) || convert_to(event_subject || ' ' || subject, 'UTF8')), 1, 7), 'hex')::uuid
 $$;
 
--- publish enqueues a job for each handler that listens to the subject, and the event itself if a stream keeps it. It returns their IDs.
-CREATE OR REPLACE FUNCTION jetbox.publish(
-	subject text, payload json, key text DEFAULT NULL, headers json DEFAULT NULL, message_id uuid DEFAULT NULL,
-	payload_bytes bytea DEFAULT NULL, content_type text DEFAULT NULL, came_from uuid DEFAULT NULL
-) RETURNS SETOF uuid LANGUAGE plpgsql AS $$
+-- insert_event enqueues a job for each handler that listens to the subject, and the event itself if a stream keeps it. It returns their IDs, or
+-- NULL if there are none. The packages for Node and Python also pass their program and its listeners: see unstored_listeners.
+CREATE OR REPLACE FUNCTION jetbox.insert_event(
+	subject text, payload json, key text, headers json, message_id uuid,
+	payload_bytes bytea DEFAULT NULL, content_type text DEFAULT NULL, came_from uuid DEFAULT NULL, program text DEFAULT NULL, listeners jsonb DEFAULT NULL
+) RETURNS uuid[] LANGUAGE plpgsql AS $$
 DECLARE
 	event CONSTANT uuid := coalesce(nullif(message_id, '00000000-0000-0000-0000-000000000000'), jetbox.uuidv7());
 	job_headers json := '{"Event-Id":"' || event || '","Event-Subject":' || to_json(subject) || '}';
@@ -50,17 +37,29 @@ BEGIN
 	END IF;
 	WITH job AS (
 		INSERT INTO jetbox.outbox AS o (message_id, subject, key, headers, payload, payload_bytes, content_type, came_from)
-		SELECT coalesce(jetbox.event_job_id(event, publish.subject, r.subject), event), coalesce(r.subject, publish.subject), publish.key,
-			CASE WHEN r.subject IS NULL THEN publish.headers ELSE job_headers END, publish.payload, publish.payload_bytes, publish.content_type,
-			coalesce(publish.came_from, nullif(current_setting('jetbox.message', true), '')::uuid)
-		FROM (SELECT DISTINCT r.subject FROM jetbox.event_route r
-			WHERE CASE WHEN starts_with(publish.subject, r.prefix) THEN publish.subject ~ r.expression END ORDER BY 1) r
+		SELECT coalesce(jetbox.event_job_id(event, insert_event.subject, r.subject), event), coalesce(r.subject, insert_event.subject), insert_event.key,
+			CASE WHEN r.subject IS NULL THEN insert_event.headers ELSE job_headers END, insert_event.payload, insert_event.payload_bytes, insert_event.content_type,
+			coalesce(insert_event.came_from, nullif(current_setting('jetbox.message', true), '')::uuid)
+		FROM (SELECT r.subject FROM jetbox.event_route r WHERE CASE WHEN starts_with(insert_event.subject, r.prefix) THEN insert_event.subject ~ r.expression END
+			UNION SELECT jetbox.unstored_listeners(insert_event.subject, program, listeners) WHERE listeners IS NOT NULL ORDER BY 1) r
 		RETURNING o.message_id
 	)
 	SELECT array_agg(job.message_id) INTO ids FROM job;
-	IF event = message_id AND ids IS NOT NULL THEN
+	IF ids IS NULL THEN
+		PERFORM jetbox.refuse('event_subject_is_not_a_handlers_subject') WHERE jetbox.is_job_subject(subject);
+	ELSIF event = message_id THEN
 		PERFORM jetbox.admit_ids(ids) WHERE jetbox.id_day(event) NOT IN ('-infinity', (now() AT TIME ZONE 'UTC')::date);
 	END IF;
+	RETURN ids;
+END $$;
+
+CREATE OR REPLACE FUNCTION jetbox.publish(
+	subject text, payload json, key text DEFAULT NULL, headers json DEFAULT NULL, message_id uuid DEFAULT NULL,
+	payload_bytes bytea DEFAULT NULL, content_type text DEFAULT NULL, came_from uuid DEFAULT NULL
+) RETURNS SETOF uuid LANGUAGE plpgsql AS $$
+DECLARE
+	ids CONSTANT uuid[] := jetbox.insert_event(subject, payload, key, headers, message_id, payload_bytes, content_type, came_from);
+BEGIN
 	RETURN QUERY SELECT unnest(ids);
 END $$;
 

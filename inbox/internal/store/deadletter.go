@@ -28,6 +28,7 @@ func (s Store) AddDeadLetters(ctx context.Context, tx pgx.Tx, ds []*delivery.Del
 	history := map[*delivery.Delivery][]deadletter.Attempt{}
 	remember := func(d *delivery.Delivery) { history[d] = append(history[d], a) }
 	Ask(&b, ds, remember, []any{&a.Attempt, &a.At, &a.Error, &a.Type, &a.Kind}, failuresSQL, s.Consumer, delivery.IDs(ds))
+	s.endListeners(&b, ds)
 	if err := tx.SendBatch(ctx, &b).Close(); err != nil {
 		return nil, fmt.Errorf("read the failed attempts: %w", err)
 	}

@@ -3,6 +3,7 @@ package store
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"time"
 
@@ -31,7 +32,8 @@ type Declaration struct {
 	Timeout   Interval   `json:"timeout"`
 	Fallback  bool       `json:"fallback"`
 	Config    string     `json:"config"`
-	Since     *time.Time `json:"since"` // nil until the declaration has been stored
+	Since     *time.Time `json:"since"`      // nil until the declaration has been stored
+	StartedAt *time.Time `json:"started_at"` // set by Register
 
 	Listeners  []Listener `json:"listeners,omitempty"`
 	Streamless bool       `json:"streamless,omitempty"` // the stream does not exist yet, so there is no consumer to register
@@ -50,6 +52,26 @@ type Interval time.Duration
 func (i Interval) MarshalText() ([]byte, error) {
 	d := time.Duration(i)
 	return fmt.Appendf(nil, "%d minutes %d microseconds", d/time.Minute, (d % time.Minute).Microseconds()), nil
+}
+
+// Register records that a worker is starting, and stores its listeners. It must be called before Declare. If dryRun is true, it only
+// returns the error that it would otherwise return.
+func (d *Declaration) Register(ctx context.Context, db database.DB, dryRun bool) error {
+	text, err := json.Marshal(d)
+	if err != nil {
+		return fmt.Errorf("encode the worker's declaration: %w", err)
+	}
+	errUndo := errors.New("dry run")
+	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
+		if err := tx.QueryRow(ctx, `SELECT jetbox.register_worker($1::text::jsonb)`, string(text)).Scan(&d.StartedAt); err != nil || !dryRun {
+			return err
+		}
+		return errUndo
+	})
+	if err != nil && !errors.Is(err, errUndo) {
+		return fmt.Errorf("register the worker: %w", err)
+	}
+	return nil
 }
 
 const (

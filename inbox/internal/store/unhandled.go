@@ -67,3 +67,18 @@ func (s Store) noteUnhandled(b *pgx.Batch, ds []*delivery.Delivery) {
 		return err
 	})
 }
+
+// endListeners queues a statement that ends the listeners of the dead letters in ds that have no handler.
+func (s Store) endListeners(b *pgx.Batch, ds []*delivery.Delivery) {
+	if ds = delivery.Those(ds, (*delivery.Delivery).IsUnhandled); len(ds) == 0 || s.Worker == nil {
+		return
+	}
+	b.Queue(`SELECT jetbox.end_unhandled_listeners($1)`, delivery.Column(ds, (*delivery.Delivery).Subject)).Query(func(rows pgx.Rows) error {
+		ended, err := pgx.CollectRows(rows, pgx.RowTo[string])
+		for _, subject := range ended {
+			s.Worker.Log.Warn("this listener gets no more events, because its jobs have become dead letters without a handler: to restore it, deploy the handler",
+				"subject", subject)
+		}
+		return err
+	})
+}

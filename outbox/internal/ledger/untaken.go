@@ -53,9 +53,15 @@ func (l *Ledger) judgeUntaken(ctx context.Context, b *records.Batch) error {
 		return err
 	}
 	waits := map[int64]bool{}
+	var dead []string // subjects
 	for _, d := range b.Untaken {
 		if waits[d.OutboxID] = !slices.Contains(overdue, d.MessageID); !waits[d.OutboxID] && !settled[d.OutboxID] {
-			b.Dead = append(b.Dead, d)
+			b.Dead, dead = append(b.Dead, d), append(dead, d.Subject)
+		}
+	}
+	if len(dead) > 0 {
+		if err := database.Exec(ctx, l.Conn, "end the listeners without a stream", `SELECT jetbox.end_unhandled_listeners($1)`, dead); err != nil {
+			return err
 		}
 	}
 	b.Untaken = nil
