@@ -41,11 +41,11 @@ func (h Handler) Events() []string { return slices.Clone(h.events) }
 
 // Event returns the subject and the ID of the event that created this job. Both are zero if the job was enqueued directly.
 func (m Message[T]) Event() (subject string, id uuid.UUID) {
-	id, err := uuid.Parse(nats.Header(m.Headers).Get("Event-Id"))
+	id, err := uuid.Parse(nats.Header(m.Headers).Get(wire.EventIDHeader))
 	if err != nil {
 		return "", uuid.Nil
 	}
-	return nats.Header(m.Headers).Get("Event-Subject"), id
+	return nats.Header(m.Headers).Get(wire.EventSubjectHeader), id
 }
 
 // checkListeners reports listeners for which no job could be enqueued, and patterns that no event could match.

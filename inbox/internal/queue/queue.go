@@ -26,14 +26,14 @@ type Queue struct {
 	shared *capacity.Limit // a limit on external calls that also applies to other queues, or nil
 
 	mu         sync.Mutex
-	idle, busy int               // the number of processors waiting for a batch, and the number of running batches
-	unfinished int               // the number of batches that have been dispatched and not finished
-	line       []*chain          // the chains that are ready to run, in order
-	waiting    int               // the number of messages in line
-	dispatched int               // the number of messages that have left the line since the last call of Delayed
-	keys       map[string]*chain // the chain of each key that has waiting or running messages
-	paused     bool              // while true, no batches are dispatched
-	late       *time.Timer       // fires when joinWait has passed
+	idle, busy int            // the number of processors waiting for a batch, and the number of running batches
+	unfinished int            // the number of batches that have been dispatched and not finished
+	line       []*chain       // the chains that are ready to run, in order
+	waiting    int            // the number of messages in line
+	dispatched int            // the number of messages that have left the line since the last call of Delayed
+	keys       map[key]*chain // the chain of each key that has waiting or running messages
+	paused     bool           // while true, no batches are dispatched
+	late       *time.Timer    // fires when joinWait has passed
 }
 
 // chain holds the waiting messages of one key, or a single message without a key.
@@ -47,7 +47,7 @@ func (c *chain) isRunning() bool { return len(c.running) > 0 }
 
 // New returns a queue for n processors. A batch has at most limit messages.
 func New(n, limit int) *Queue {
-	q := &Queue{limit: limit, batches: make(chan []*delivery.Delivery, n), keys: map[string]*chain{}}
+	q := &Queue{limit: limit, batches: make(chan []*delivery.Delivery, n), keys: map[key]*chain{}}
 	q.late = time.AfterFunc(time.Hour, q.Wake)
 	q.late.Stop()
 	return q
@@ -68,29 +68,17 @@ func (q *Queue) Wake() {
 	q.begin()
 }
 
-// keyOf returns the key that serializes d: deliveries with the same key run one after another. It returns "" if d can
-// run concurrently with any other delivery. If an external call holds a turn under a rule, the turn already guarantees the
-// ordering and the limits of its subject, so the call waits only for other deliveries of the same message. So does a call
-// without a key.
-func keyOf(d *delivery.Delivery) string {
-	if d.Handler != nil && d.Handler.Outside && (d.HasTurn() && !d.IsWithoutRule() || d.Env.Key == "") {
-		// The prefix prevents collisions with message keys, which never contain control characters.
-		return "\x00" + string(d.Env.ID[:])
-	}
-	return d.Env.Key
-}
-
 // Put adds d to the queue.
 func (q *Queue) Put(d *delivery.Delivery) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	key := keyOf(d)
-	c := q.keys[key]
+	k := keyOf(d)
+	c := q.keys[k]
 	if c == nil {
 		c = &chain{}
 	}
-	if key != "" {
-		q.keys[key] = c
+	if k.name != "" {
+		q.keys[k] = c
 	}
 	if !c.isRunning() {
 		q.waiting++
@@ -152,13 +140,13 @@ func (q *Queue) Finish(batch []*delivery.Delivery, unstarted ...*delivery.Delive
 }
 
 // unblock lets the waiting messages of a key run.
-func (q *Queue) unblock(key string) {
-	c := q.keys[key]
+func (q *Queue) unblock(k key) {
+	c := q.keys[k]
 	c.running = nil
 	if len(c.ds) > 0 {
 		q.line, q.waiting = append(q.line, c), q.waiting+len(c.ds)
 	} else {
-		delete(q.keys, key)
+		delete(q.keys, k)
 	}
 }
 
@@ -167,7 +155,7 @@ func (q *Queue) unblock(key string) {
 func (q *Queue) Return(unstarted []*delivery.Delivery) (taken []*delivery.Delivery) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	perKey := map[string]int{}
+	perKey := map[key]int{}
 	for _, d := range unstarted {
 		perKey[keyOf(d)]++
 	}
@@ -221,7 +209,7 @@ func (q *Queue) begin() {
 			q.late.Reset(joinWait - age)
 			return
 		}
-		if q.windowed && !q.admit() {
+		if !q.admit() {
 			return
 		}
 		q.idle, q.busy, q.unfinished = q.idle-1, q.busy+1, q.unfinished+1
@@ -229,20 +217,24 @@ func (q *Queue) begin() {
 	}
 }
 
-// admit moves the first message whose handler's window has room to the front of the line, and reports whether there is such a message.
+// admit moves the first message that can start to the front of the line, and reports whether there is such a message. If the queue uses
+// windows, the message's handler must have room in its window.
 func (q *Queue) admit() bool {
 	var full *delivery.Handler
 	for i, c := range q.line {
 		d := c.ds[0]
-		if d.Handler == full {
+		if q.windowed && d.Handler == full || q.waitsForOwnHandler(d) {
 			continue
 		}
-		if d.LeaveWindow = q.enter(d.Handler); d.LeaveWindow != nil {
-			copy(q.line[1:], q.line[:i])
-			q.line[0] = c
-			return true
+		if q.windowed {
+			if d.LeaveWindow = q.enter(d.Handler); d.LeaveWindow == nil {
+				full = d.Handler
+				continue
+			}
 		}
-		full = d.Handler
+		copy(q.line[1:], q.line[:i])
+		q.line[0] = c
+		return true
 	}
 	return false
 }

@@ -41,6 +41,12 @@ const (
 // ScheduledAtHeader is the time at which a job was due, if its ID does not contain that time. It is one of the application's headers.
 const ScheduledAtHeader = "Scheduled-At"
 
+// The headers of a job that was created by an event.
+const (
+	EventIDHeader      = "Event-Id"
+	EventSubjectHeader = "Event-Subject"
+)
+
 // ExpiresAtHeader holds a time in RFC 3339 format after which no attempt of the job starts.
 const ExpiresAtHeader = "Job-Expires-At"
 
