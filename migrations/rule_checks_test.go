@@ -73,20 +73,31 @@ func TestRule_HasOnlyOneConsumer(t *testing.T) {
 	}
 }
 
-func TestKeylessLine_IsSharedByASubjectsNewJobsButNotByPeriodicRuns(t *testing.T) {
+func TestKeylessLine_IsSharedByASubjectsNewJobs(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
-	must(t, db, `INSERT INTO jetbox.subject (pattern, ordered, keyless_after) VALUES ('jobs.>', true, 10); SELECT jetbox.every('a', '@daily', 'jobs.a', '1')`)
-	const periodic = `jetbox.scheduled_at(NULL, now())::text`
-	for args, want := range map[string]string{
-		`11, 'jobs.a', NULL`:                                    " jobs.a",
-		`10, 'jobs.a', NULL`:                                    "",
-		`11, 'jobs.a', ` + periodic:                             "",
-		`11, 'jobs.b', ` + periodic:                             " jobs.b", // a run has forwarded its headers
-		`11, 'jobs.a', jetbox.with_due_time(NULL, now())::text`: " jobs.a",
+	must(t, db, `INSERT INTO jetbox.subject (pattern, ordered, keyless_after) VALUES ('jobs.>', true, 10)`)
+	for id, want := range map[int]string{11: " jobs.a", 10: ""} {
+		if got := ask[string](t, db, `SELECT jetbox.keyless_line('jobs.>', $1, 'jobs.a')`, id); got != want {
+			t.Errorf("the line of job %d is %q, want %q", id, got, want)
+		}
+	}
+}
+
+func TestKeylessRun_IsOnlyTheRunOfAScheduleWithoutAKey(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `SELECT jetbox.every('a', '@daily', 'jobs.a', '1')`)
+	const periodic = `jetbox.scheduled_at(NULL, now())`
+	for args, want := range map[string]bool{
+		`'jobs.a', NULL, ` + periodic:                       true,
+		`'jobs.a', NULL, NULL`:                              false,
+		`'jobs.a', 'k', ` + periodic:                        false,
+		`'jobs.b', NULL, ` + periodic:                       false, // a run has forwarded its headers
+		`'jobs.a', NULL, jetbox.with_due_time(NULL, now())`: false,
 	} {
-		if got := ask[string](t, db, `SELECT jetbox.keyless_line('jobs.>', `+args+`)`); got != want {
-			t.Errorf("the line for %s is %q, want %q", args, got, want)
+		if got := ask[bool](t, db, `SELECT jetbox.is_keyless_run(`+args+`)`); got != want {
+			t.Errorf("is_keyless_run(%s) = %t", args, got)
 		}
 	}
 }

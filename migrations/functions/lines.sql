@@ -74,11 +74,30 @@ END $$;
 -- keyless_line returns the line of a job without a key, under a rule that applies to each key. A subject's jobs share a line, whose
 -- name starts with a space because no key does. id is the job's id in the outbox.
 --
--- The result is '', where order and the limits per key do not apply, for a job that predates the rule's keyless_after, and for the run
--- of a schedule. Otherwise one dead run would stop its schedule. Only such runs have a header Scheduled-At in whole seconds.
-CREATE OR REPLACE FUNCTION jetbox.keyless_line(pattern text, id bigint, subject text, headers text) RETURNS text LANGUAGE plpgsql STABLE AS $$
+-- The result is '', where order and the limits per key do not apply, for a job that predates the rule's keyless_after.
+CREATE OR REPLACE FUNCTION jetbox.keyless_line(pattern text, id bigint, subject text) RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
-	RETURN CASE WHEN EXISTS (SELECT FROM jetbox.subject s WHERE s.pattern = $1 COLLATE "default" AND s.keyless_after >= $2)
-		OR headers ~ '"Scheduled-At": ?"[0-9T:-]+Z"' AND EXISTS (SELECT FROM jetbox.repeat r WHERE r.subject = $3 COLLATE "default" AND r.key IS NULL)
-		THEN '' ELSE ' ' || subject END;
+	RETURN CASE WHEN EXISTS (SELECT FROM jetbox.subject s WHERE s.pattern = $1 COLLATE "default" AND s.keyless_after >= $2) THEN '' ELSE ' ' || subject END;
+END $$;
+
+-- is_keyless_run reports whether a job is a run of a schedule without a key. Only runs have a header Scheduled-At in whole seconds. Such a run
+-- waits in its subject's line, but dead letters must not stop its schedule, so none of them blocks it, and its own blocks nothing.
+CREATE OR REPLACE FUNCTION jetbox.is_keyless_run(subject text, key text, headers json) RETURNS boolean LANGUAGE sql STABLE AS $$
+	SELECT CASE WHEN key IS NULL AND headers::text ~ '"Scheduled-At": ?"[0-9T:-]+Z"'
+		THEN EXISTS (SELECT FROM jetbox.repeat r WHERE r.subject = $1 AND r.key IS NULL) ELSE false END
+$$;
+
+-- pass_keyless_letters finds the lines among "entries" that a dead letter without a key is blocking, and puts the first run in each of them
+-- just ahead of that letter.
+CREATE OR REPLACE FUNCTION jetbox.pass_keyless_letters(wanted text, entries tid[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+	letter record;
+BEGIN
+	FOR letter IN SELECT d.id, d.line, d.subject FROM jetbox.waiting d WHERE d.pattern = wanted AND d.line >= ' ' AND d.line < '!' AND d.due_at = 'infinity' LOOP
+		CONTINUE WHEN NOT EXISTS (SELECT FROM jetbox.waiting_line l WHERE l.ctid = ANY (entries) AND l.line = letter.line)
+			OR NOT EXISTS (SELECT FROM jetbox.repeat r WHERE r.subject = letter.subject AND r.key IS NULL) -- this avoids searching the line
+			OR EXISTS (SELECT FROM jetbox.live_waiting w WHERE w.pattern = wanted AND w.line = letter.line AND w.id < letter.id);
+		UPDATE jetbox.waiting run SET id = letter.id - 1 WHERE run.message_id = (SELECT w.message_id FROM jetbox.live_waiting w
+			WHERE w.pattern = wanted AND w.line = letter.line AND jetbox.is_keyless_run(w.subject, w.key, w.headers) ORDER BY w.id LIMIT 1);
+	END LOOP;
 END $$;

@@ -112,6 +112,9 @@ BEGIN
 			RETURN; -- another transaction is changing this rule
 		END IF;
 	END IF;
+	IF s.ordered AND NOT s.skip_dead THEN
+		PERFORM jetbox.pass_keyless_letters(wanted, next.entries);
+	END IF;
 	offers := most;
 	IF next.prioritized THEN
 		offers := most + least(20 * jetbox.line_window(), most * CASE WHEN s.ordered THEN 1 ELSE least(most, s.at_once_per_key) END);

@@ -48,7 +48,7 @@ CREATE OR REPLACE FUNCTION jetbox.refile(ids uuid[], OUT in_order boolean) LANGU
 BEGIN
 	WITH message AS MATERIALIZED (
 		SELECT w.* FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
-			SELECT w.id, w.message_id, w.subject, w.key, w.pattern, w.line, w.turn_at, CASE WHEN w.key IS NULL THEN w.headers::text END AS headers
+			SELECT w.id, w.message_id, w.subject, w.key, w.pattern, w.line, w.turn_at
 			FROM jetbox.waiting w WHERE w.message_id = k.id OFFSET 0) w
 	), applies AS MATERIALIZED (
 		SELECT s.subject, coalesce(r.pattern, '') AS pattern, r.per_key, r.ordered AND NOT r.may_block AS skips_dead,
@@ -60,7 +60,7 @@ BEGIN
 		SELECT m.message_id, m.pattern AS old_pattern, m.line AS old_line, m.turn_at, l.pattern, l.line, w.id IS NULL AS skipped,
 			a.skips_dead AND w.due_at = 'infinity' AS obsolete
 		FROM message m JOIN applies a USING (subject) CROSS JOIN LATERAL (
-			SELECT l.* FROM (SELECT CASE WHEN a.per_key THEN coalesce(m.key, jetbox.keyless_line(a.pattern, m.id, m.subject, m.headers)) ELSE '' END AS line,
+			SELECT l.* FROM (SELECT CASE WHEN a.per_key THEN coalesce(m.key, jetbox.keyless_line(a.pattern, m.id, m.subject)) ELSE '' END AS line,
 				CASE WHEN a.releases_awaited AND EXISTS (SELECT FROM jetbox.awaited v WHERE v.message_id = m.message_id AND NOT v.early OFFSET 0)
 					THEN '' ELSE a.pattern END AS pattern OFFSET 0) l
 			WHERE (m.pattern, m.line) <> (l.pattern COLLATE "C", l.line COLLATE "C") OFFSET 0) l

@@ -57,7 +57,7 @@ WITH held AS (
 	FROM unnest($1::uuid[], $2::text[], $3::text[], $4::text[], $5::text[], $6::bytea[], $7::text[], $8::text[], $9::interval[], $10::interval[],
 		$11::bigint[], $12::text[], $13::boolean[], $15::boolean[])
 		AS w (message_id, subject, key, headers, payload, bytes, content_type, unique_key, wait, longest_wait, id, pattern, per_key, single)
-	CROSS JOIN LATERAL (SELECT CASE WHEN per_key THEN coalesce(key, jetbox.keyless_line(pattern, id, subject, headers)) ELSE '' END AS line OFFSET 0) l
+	CROSS JOIN LATERAL (SELECT CASE WHEN per_key THEN coalesce(key, jetbox.keyless_line(pattern, id, subject)) ELSE '' END AS line OFFSET 0) l
 	CROSS JOIN (SELECT coalesce('epoch'::timestamptz + nullif($14::bigint, 0) * interval '1 microsecond', clock_timestamp()) AS arrived_at) a
 	WHERE NOT EXISTS (SELECT FROM jetbox.waiting have WHERE have.message_id = w.message_id OFFSET 0)
 		AND NOT CASE WHEN EXISTS (SELECT FROM jetbox.waiting dead WHERE dead.pattern = w.pattern AND dead.line = l.line AND dead.due_at = 'infinity' OFFSET 0)
