@@ -16,11 +16,11 @@ import (
 )
 
 // Declare applies the rules and schedules of cfg for a process that runs a worker but no relay. If a relay declares cfg.Program, Declare only
-// adds the rules and schedules that this relay lacks, and they apply until ctx is done. Otherwise it replaces the program's rules and
+// adds the rules and schedules that this relay lacks, and tightens its weaker rules, and they apply until ctx is done. Otherwise it replaces the program's rules and
 // schedules, as a relay would. It needs the role jetbox_worker, and keeps one connection open unless there is nothing to declare.
 //
 // Declare calls stored once, when the worker can start. It blocks until ctx is done, and retries while Postgres is unavailable. It
-// returns an error only if a rule is refused.
+// returns an error only if a rule or a schedule is refused.
 func Declare(ctx context.Context, db *pgx.ConnConfig, cfg RelayConfig, stored func()) error {
 	cfg = cfg.withDefaults()
 	if err := cfg.checkOverrides(); err != nil {
@@ -89,7 +89,7 @@ func (d *declarer) run(ctx context.Context) error {
 // declaration stores a worker's configuration through one connection.
 type declaration struct {
 	settings
-	pooled    bool      // the connection has no session of its own, so its advisory locks last as long as the pooler decides
+	isMerged  bool      // mergeRules has succeeded
 	additions *settings // the rules and schedules that this process has added to those of the programs; nil until it has done so
 }
 
@@ -117,7 +117,7 @@ func (s *declaration) begin(ctx context.Context, isNew bool) (err error) {
 		return fmt.Errorf("check for a connection pooler: %w", err)
 	}
 	if isNew {
-		if err := s.checkConsumers(ctx, s.conn); err != nil {
+		if err := s.check(ctx, s.conn); err != nil {
 			return err
 		}
 	}
@@ -130,6 +130,13 @@ func (s *declaration) begin(ctx context.Context, isNew bool) (err error) {
 // update stores what has to be stored now, and reports whether it has to be called again. A new process replaces the version of
 // other workers. An older process does that only after they have stopped, as in an aborted deployment.
 func (s *declaration) update(ctx context.Context, isNew bool) (needed bool, err error) {
+	if len(s.rules) > 0 && (s.pooled || !s.isMerged) {
+		merge := settings{program: s.program, pooled: s.pooled, conn: s.conn, log: s.log}
+		if err := merge.mergeRules(ctx); err != nil {
+			return false, err
+		}
+		s.isMerged = !merge.incomplete
+	}
 	isEmpty := len(s.rules)+len(s.schedules) == 0
 	var fromWorker *bool // nil if the program is unknown
 	var differs, inUse bool

@@ -59,7 +59,7 @@ func TestDeclare_StoresChangesAndRemovalsIfNoRelayDeclaresTheProgram(t *testing.
 	db := testenv.Database(t)
 	stopOld := declare(t, db, versionWith(1, "jobs.old", "old"))
 	stopNew := declare(t, db, versionWith(2, "jobs.new", "new"))
-	awaitDeclared(t, db, "jobs.a=2 jobs.new=2 jobs.old=1 new old")
+	awaitDeclared(t, db, "jobs.a=1 jobs.new=2 jobs.old=1 new old")
 	stopNew() // the deployment is aborted
 	awaitDeclared(t, db, "jobs.a=1 jobs.old=1 old")
 	stopOld()

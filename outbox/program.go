@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -29,7 +30,8 @@ type program struct {
 	subscriptions []Subscription
 	streams       string
 	started       time.Time
-	firstXID      int64 // rule changes made by this or a later transaction are kept; zero until the relay has connected
+	claimed       *atomic.Bool // this process has stored its configuration in jetbox.program
+	firstXID      int64        // rule changes made by this or a later transaction are kept; zero until the relay has connected
 }
 
 func newProgram(c RelayConfig) program {
@@ -43,7 +45,7 @@ func newProgram(c RelayConfig) program {
 	slices.Sort(streams)
 	return program{
 		name: c.Program, rules: c.Subjects, schedules: c.Repeat, subscriptions: c.Subscriptions,
-		streams: strings.Join(streams, ", "), started: time.Now(),
+		streams: strings.Join(streams, ", "), started: time.Now(), claimed: &atomic.Bool{},
 	}
 }
 
@@ -89,21 +91,31 @@ func (p program) args() pgx.NamedArgs {
 // any database user could hold that lock.
 const runningSQL = `
 SELECT pg_try_advisory_lock_shared(hashtext('jetbox.program'), hashtext($1)),
-	coalesce(nullif($2::bigint, 0), pg_snapshot_xmax(pg_current_snapshot())::text::bigint)`
+	coalesce(nullif($2::bigint, 0), pg_snapshot_xmax(pg_current_snapshot())::text::bigint), jetbox.hold_rules($3)`
 
-// start calls markRunning. On the process's first connection, it first checks that the new rules would hold.
+// start calls markRunning. On the process's first connection, it first calls check.
 func (p *program) start(ctx context.Context, conn *pgx.Conn) error {
 	if p.firstXID == 0 {
-		if err := p.checkConsumers(ctx, conn); err != nil {
+		if err := p.check(ctx, conn); err != nil {
 			return err
 		}
 	}
 	return p.markRunning(ctx, conn)
 }
 
+// check returns an error, for which database.IsRefused is true, if p's rules or schedules conflict with those of other programs.
+func (p program) check(ctx context.Context, conn *pgx.Conn) error {
+	return database.Transact(ctx, conn, func(tx pgx.Tx) error {
+		if err := p.checkConsumers(ctx, tx); err != nil {
+			return err
+		}
+		return p.checkSchedules(ctx, tx)
+	})
+}
+
 // markRunning shows other relays that p is running for as long as conn is open. The first call also sets p.firstXID.
 func (p *program) markRunning(ctx context.Context, conn *pgx.Conn) error {
-	if err := conn.QueryRow(ctx, runningSQL, p.name, p.firstXID).Scan(nil, &p.firstXID); err != nil {
+	if err := conn.QueryRow(ctx, runningSQL, p.name, p.firstXID, p.args()["rules"]).Scan(nil, &p.firstXID, nil); err != nil {
 		return fmt.Errorf("mark the program as running: %w", err)
 	}
 	return nil
@@ -163,14 +175,15 @@ WITH renamed AS (
 SELECT EXISTS (TABLE renamed) OR EXISTS (SELECT FROM (` + conflictsSQL + ` OFFSET 0) c WHERE pg_try_advisory_xact_lock(hashtext('jetbox.program'), hashtext(c.program)))`
 
 // reclaim writes the configuration again after another program has stopped, if that program declared parts of it differently or
-// was this program under another name. It also removes the schedules of standbys that have stopped.
+// was this program under another name. It also removes the schedules of standbys that have stopped, and relaxes
+// the rules that only stopped processes have made stricter.
 func (s *settings) reclaim(ctx context.Context) error {
 	var stopped bool
 	if err := s.conn.QueryRow(ctx, stoppedRivalSQL, s.name).Scan(&stopped); err != nil {
 		return fmt.Errorf("look for conflicts with stopped programs: %w", err)
 	}
 	s.incomplete = s.incomplete || stopped
-	return cmp.Or(s.dropObsoleteSchedules(ctx), s.writeRest(ctx))
+	return cmp.Or(s.relaxRules(ctx), s.dropObsoleteSchedules(ctx), s.writeRest(ctx))
 }
 
 // releasedSQL finds the schedules and rules that this program no longer declares but another running program still
@@ -198,9 +211,18 @@ func (s *settings) claim(ctx context.Context) error {
 	}
 	s.releasedRules = append(s.releasedRules, rules...)
 	args["leader"], args["from_worker"] = database.Nullable(s.leader), s.worker
-	if err := s.write(ctx, "write program "+s.name, claimSQL, args); err != nil {
+	err := s.transact(ctx, func(tx pgx.Tx) error {
+		if !s.claimed.Load() { // another program may have started at the same time
+			if err := s.checkSchedules(ctx, tx); err != nil {
+				return err
+			}
+		}
+		return database.Exec(ctx, tx, "write program "+s.name, claimSQL, args)
+	})
+	if err != nil {
 		return err
 	}
+	s.claimed.CompareAndSwap(false, !s.incomplete)
 	conflicts, err := database.Collect[conflict](ctx, s.conn, "check for conflicts with other programs", conflictsSQL, s.name)
 	for _, c := range conflicts {
 		s.log.LogAttrs(ctx, slog.LevelWarn, "another program declares this schedule or rule differently, and the program that started last wins: declare it in only one program",
@@ -217,10 +239,10 @@ SELECT name, streams, (schedules, rules) <> (@schedules::jsonb, @rules::jsonb),
 FROM jetbox.program WHERE leader = @leader`
 
 // writeAsStandby stores this relay's configuration if the leader belongs to another program. If the leader belongs to the
-// same program, only new rules and schedules are stored now. The rest takes effect when this relay becomes the leader, as a
+// same program, only new schedules, and new or stricter rules, are stored now. The rest takes effect when this relay becomes the leader, as a
 // rolling deployment requires. The result is false if writeAsStandby has to be called again for the same leader.
 func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool, err error) {
-	if err := s.request(ctx); err != nil || s.incomplete {
+	if err := cmp.Or(s.request(ctx), s.mergeRules(ctx)); err != nil || s.incomplete {
 		return false, err
 	}
 	var name, streams string
@@ -235,7 +257,7 @@ func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool
 		return false, fmt.Errorf("look up the leader's program: %w", err)
 	case name == s.name && (differs || streams != s.streams):
 		s.log.LogAttrs(ctx, slog.LevelWarn, "this process has streams, subscriptions, schedules or rules that differ from the leader's, and they will apply only when this process becomes "+
-			"the leader, except for a subject's first schedules, new rule patterns and new subjects of a subscription. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
+			"the leader, except for a subject's first schedules, new or stricter rules, and new subjects of a subscription. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
 		// A newer process may belong to another service with the same consumer, so this one keeps its schedules in any case.
 		if err = s.writeEach(ctx, addRepeatSQL, s.schedules); err == nil && !superseded {
 			err = s.addRules(ctx)

@@ -59,7 +59,7 @@ func (r *Relay) Run(ctx context.Context) (end error) {
 		err := l.lead(ctx)
 		healthy := r.Ready(ctx) == nil
 		// A configuration error is fatal only at startup. If it appears later, an operator is probably in the middle of a change.
-		fatal := (errors.Is(err, streams.ErrConfig) || errors.Is(err, database.ErrPooler) || database.IsRefused(err)) && !r.connected
+		fatal := (errors.Is(err, streams.ErrConfig) || errors.Is(err, database.ErrPooler) || database.IsRefused(err)) && !r.connected || database.Code(err) == nameIsTaken
 		if fatal || ctx.Err() != nil {
 			return wait.UnlessDone(ctx, fmt.Errorf("outbox: %w", err))
 		}

@@ -106,7 +106,7 @@ func TestRepeat_IsAsItWasBeforeTheConfigurationHadItsName(t *testing.T) {
 	l.exec(`UPDATE jetbox.repeat SET next_at = '2100-01-01'`)
 	before := ask[string](l, list)
 	stop := l.relay(func(c *outbox.RelayConfig) {
-		c.Repeat = []outbox.Repeat{{Name: "report", Cron: "@yearly", Subject: l.prefix + ".y", Payload: []byte(`1`)}}
+		c.Repeat = []outbox.Repeat{{Name: "report", Cron: "@yearly", Subject: l.prefix + ".x", Payload: []byte(`1`)}}
 	})
 	testenv.Eventually(t, "the configuration's schedule", func() bool { return ask[string](l, list) == "report @yearly 1 t t" })
 	stop()

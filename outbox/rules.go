@@ -105,9 +105,9 @@ SELECT jetbox.check_consumers(r.key) FROM jsonb_each(@rules::jsonb) r
 WHERE NOT EXISTS (SELECT FROM jetbox.subject s WHERE s.pattern = r.key AND s.ordered >= (r.value ->> 'ordered')::boolean)`
 
 // checkConsumers returns an error, for which database.IsRefused is true, if a new rule of p would hold for only one of several consumers.
-func (p program) checkConsumers(ctx context.Context, conn *pgx.Conn) error {
+func (p program) checkConsumers(ctx context.Context, tx pgx.Tx) error {
 	if len(p.rules) == 0 {
 		return nil
 	}
-	return database.ExecTx(ctx, conn, "check the new rules", checkConsumersSQL, p.args())
+	return database.Exec(ctx, tx, "check the new rules", checkConsumersSQL, p.args())
 }

@@ -18,6 +18,7 @@ type settings struct {
 	program
 	leader string // the relay's name in jetbox.relay_lease if it is the leader, and otherwise empty
 	worker bool   // the process has no relay
+	pooled bool   // the connection has no session of its own, so its advisory locks last as long as the pooler decides
 	conn   *pgx.Conn
 	log    *slog.Logger
 
@@ -39,14 +40,17 @@ func (s *settings) writeRest(ctx context.Context) error {
 		return nil
 	}
 	s.incomplete = false
-	return cmp.Or(s.writeRules(ctx), s.writeSchedules(ctx))
+	if err := s.writeRules(ctx); err != nil {
+		return err
+	}
+	return s.writeSchedules(ctx)
 }
 
 // beginWriteSQL keeps a relay from removing a schedule or rule that another program is adding at the same moment.
 const beginWriteSQL = `SET LOCAL lock_timeout = '2s'; SELECT pg_advisory_xact_lock(hashtext('jetbox.program')); SET LOCAL lock_timeout = '50ms'`
 
 // write stores part of the configuration in the database. It does not wait for a transaction that is changing the same
-// row. It returns an error only if the connection is lost.
+// row. It returns an error only if the connection is lost or a schedule is refused.
 func (s *settings) write(ctx context.Context, what, sql string, args ...any) error {
 	return s.transact(ctx, func(tx pgx.Tx) error { return database.Exec(ctx, tx, what, sql, args...) })
 }
@@ -58,6 +62,9 @@ func (s *settings) transact(ctx context.Context, do func(pgx.Tx) error) error {
 		}
 		return do(tx)
 	})
+	if database.Code(err) == nameIsTaken {
+		return err
+	}
 	s.incomplete = s.incomplete || database.IsLockTimeout(err)
 	return outlive(ctx, s.conn, s.log, slog.LevelWarn, "write the configuration", err)
 }
@@ -68,32 +75,35 @@ const dropSubjectsSQL = `
 WITH kept AS (SELECT unnest($1::text[]) UNION SELECT jsonb_object_keys(rules) FROM jetbox.program), back AS (
 	UPDATE jetbox.subject s
 	SET ordered = h.ordered, skip_dead = h.skip_dead, fair = h.fair, at_once = h.at_once, at_once_per_key = h.at_once_per_key,
-		per_second = h.per_second, per_second_per_key = h.per_second_per_key, burst = h.burst, override = h.override IS TRUE, from_file = false, by_hand = NULL
-	FROM jetbox.subject old, json_populate_record(NULL::jetbox.subject, old.by_hand) h
+		per_second = h.per_second, per_second_per_key = h.per_second_per_key, burst = h.burst, override = h.override IS TRUE, from_file = false, by_hand = NULL,
+		unmerged = h.unmerged
+	FROM jetbox.subject old, jetbox.strictest_rule(json_populate_record(NULL::jetbox.subject, old.by_hand)) h
 	WHERE old.from_file AND old.by_hand IS NOT NULL AND old.pattern NOT IN (TABLE kept) AND s.pattern = old.pattern)
 UPDATE jetbox.subject SET standby_lock = hashtext(pattern) WHERE from_file AND by_hand IS NULL AND standby_lock IS NULL AND pattern NOT IN (TABLE kept)`
 
-// writeSubjectSQL writes the configured rule $1. If $2 is true, it replaces only a rule that another standby has added.
+// writeSubjectSQL writes the configured rule $1, merged with those of the running processes. If $2 is true, it replaces only a rule that
+// another standby has added.
 const writeSubjectSQL = `
-INSERT INTO jetbox.subject AS s (pattern, ordered, skip_dead, fair, at_once, at_once_per_key, per_second, per_second_per_key, burst, override, from_file, standby_lock)
-SELECT $1::jsonb ->> 'subject', ordered, skip_dead, fair, at_once, at_once_per_key, per_second, per_second_per_key, burst, override IS TRUE,
-	true, CASE WHEN $2 THEN hashtext($1 ->> 'subject') END
-FROM jsonb_populate_record(NULL::jetbox.subject, $1)
+INSERT INTO jetbox.subject AS s (pattern, ordered, skip_dead, fair, at_once, at_once_per_key, per_second, per_second_per_key, burst, override, from_file, standby_lock, unmerged)
+SELECT pattern, ordered, skip_dead, fair, at_once, at_once_per_key, per_second, per_second_per_key, burst, override IS TRUE,
+	true, CASE WHEN $2 THEN hashtext(pattern) END, unmerged
+FROM jetbox.strictest_rule(jsonb_populate_record(NULL::jetbox.subject, $1::jsonb || jsonb_build_object('pattern', $1 -> 'subject')))
 ON CONFLICT (pattern) DO UPDATE SET
 	ordered = excluded.ordered, skip_dead = excluded.skip_dead, fair = excluded.fair, at_once = excluded.at_once, at_once_per_key = excluded.at_once_per_key,
 	per_second = excluded.per_second, per_second_per_key = excluded.per_second_per_key, burst = excluded.burst, override = excluded.override,
-	from_file = true, standby_lock = excluded.standby_lock, by_hand = CASE WHEN s.from_file THEN s.by_hand ELSE to_json(s) END
+	from_file = true, standby_lock = excluded.standby_lock, unmerged = excluded.unmerged, by_hand = CASE WHEN s.from_file THEN s.by_hand ELSE to_json(s) END
 WHERE (excluded.standby_lock IS NULL OR s.standby_lock IS NOT NULL)
-	AND (s.ordered, s.skip_dead, s.fair, s.at_once, s.at_once_per_key, s.per_second, s.per_second_per_key, s.burst, s.override, s.from_file, s.standby_lock)
+	AND (s.ordered, s.skip_dead, s.fair, s.at_once, s.at_once_per_key, s.per_second, s.per_second_per_key, s.burst, s.override, s.from_file, s.standby_lock, s.unmerged)
 	IS DISTINCT FROM (excluded.ordered, excluded.skip_dead, excluded.fair, excluded.at_once, excluded.at_once_per_key, excluded.per_second, excluded.per_second_per_key,
-		excluded.burst, excluded.override, true, excluded.standby_lock)`
+		excluded.burst, excluded.override, true, excluded.standby_lock, excluded.unmerged)`
 
 // editedSQL finds the rules that differ from what this program last wrote, and that no other program declares. An edit is kept if it was
 // made after this relay first connected or before the previous leader crashed, and the relay's configuration of the rule is the same as the
 // one that was last written.
 const editedSQL = `
 SELECT s.pattern, s.version >= @first_xid AND p.rules -> s.pattern IS NOT DISTINCT FROM @rules::jsonb -> s.pattern AS kept
-FROM jetbox.subject s JOIN jetbox.program p ON p.name = @name, jsonb_populate_record(NULL::jetbox.subject, p.rules -> s.pattern) r
+FROM jetbox.subject s JOIN jetbox.program p ON p.name = @name,
+	jetbox.strictest_rule(jsonb_populate_record(NULL::jetbox.subject, p.rules -> s.pattern || jsonb_build_object('pattern', s.pattern))) r
 WHERE s.from_file AND p.rules ? s.pattern AND NOT EXISTS (SELECT FROM jetbox.program o WHERE o.name <> @name AND o.rules ? s.pattern)
 	AND (s.ordered, s.skip_dead, s.fair, s.at_once, s.at_once_per_key, s.per_second, s.per_second_per_key, s.burst)
 		IS DISTINCT FROM (r.ordered, r.skip_dead, r.fair, r.at_once, r.at_once_per_key, r.per_second, r.per_second_per_key, r.burst)`
@@ -142,8 +152,14 @@ func (s *settings) logRestored(ctx context.Context) error {
 
 // writeRules writes the configured rules, skipping any that the database rejects.
 func (s *settings) writeRules(ctx context.Context) error {
+	if err := s.mergeRules(ctx); err != nil {
+		return err
+	}
 	edited, err := s.keptEdits(ctx)
-	patterns, errs := []string{}, []error{err, s.claim(ctx), s.logRestored(ctx)}
+	if err := cmp.Or(err, s.claim(ctx)); err != nil {
+		return err
+	}
+	patterns, errs := []string{}, []error{s.logRestored(ctx)}
 	for _, r := range slices.Concat(s.releasedRules, s.rules) {
 		patterns = append(patterns, r.Pattern)
 		if !slices.Contains(edited, r.Pattern) {

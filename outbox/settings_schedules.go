@@ -34,6 +34,17 @@ WHERE coalesce((SELECT r.from_file AND NOT EXISTS (SELECT FROM jetbox.program p 
 	@subject NOT IN (` + scheduledSubjectsSQL + `))`
 )
 
+// nameIsTaken is the SQLSTATE with which checkSchedules refuses a schedule.
+const nameIsTaken = "JB033"
+
+// checkSchedules returns an error if a schedule of p would replace another subject's schedule.
+func (p program) checkSchedules(ctx context.Context, tx pgx.Tx) error {
+	if len(p.schedules) == 0 {
+		return nil
+	}
+	return database.Exec(ctx, tx, "check the schedules", `SELECT jetbox.check_schedules(@name, @schedules)`, p.args())
+}
+
 // writeSchedules writes the configured schedules, skipping any that the database rejects.
 func (s *settings) writeSchedules(ctx context.Context) error {
 	return cmp.Or(s.writeEach(ctx, writeRepeatSQL, slices.Concat(s.releasedSchedules, s.schedules)), s.dropSchedules(ctx),

@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/nats/natsconn"
 	"github.com/jetboxhq/jetbox/internal/nats/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
@@ -16,17 +17,27 @@ import (
 // acquire waits for the lease. A relay with a server of its own leaves the election as soon as that server stops, because
 // it could not publish if it won. Any other relay does so when NATS goes silent.
 func (l *leader) acquire(ctx context.Context) error {
+	ctx, refuse := context.WithCancelCause(ctx)
+	defer refuse(nil)
 	g, waiting := errgroup.WithContext(ctx)
 	watching, done := context.WithCancel(waiting)
 	g.Go(func() error {
 		defer done()
-		return l.lease.Acquire(waiting, func(o lease.Obstacle) { l.standBy(waiting, o) })
+		return l.lease.Acquire(waiting, func(o lease.Obstacle) {
+			if err := l.standBy(waiting, o); err != nil {
+				refuse(err)
+			}
+		})
 	})
 	g.Go(func() error { return natsconn.Watch(watching, l.nc) })
 	if l.cfg.OwnBroker {
 		g.Go(func() error { return l.watch(watching) })
 	}
-	return g.Wait()
+	err := g.Wait()
+	if cause := context.Cause(ctx); database.IsRefused(cause) {
+		return cause
+	}
+	return err
 }
 
 // answerCopies tells copies of the database that their original is running, until stop is called or the connection to NATS is closed.
@@ -39,13 +50,15 @@ func (l *leader) connectForCopies(ctx context.Context) (*pgx.Conn, error) {
 }
 
 // standBy runs while the relay is waiting for the lease. It measures the lag only during a pause, because at other times
-// the leader measures it.
-func (l *leader) standBy(ctx context.Context, o lease.Obstacle) {
+// the leader measures it. It returns an error only if a schedule is refused.
+func (l *leader) standBy(ctx context.Context, o lease.Obstacle) error {
 	s := &settings{program: l.program, conn: l.lease.Conn, log: l.cfg.Logger}
 	if o.Leader != l.sharedWith {
 		done, err := s.writeAsStandby(ctx, o.Leader)
 		if done {
 			l.sharedWith = o.Leader
+		} else if database.IsRefused(err) {
+			return err
 		} else if err != nil && ctx.Err() == nil {
 			l.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "could not store the schedules and rules, will retry", slog.Any("error", err))
 		}
@@ -67,6 +80,7 @@ func (l *leader) standBy(ctx context.Context, o lease.Obstacle) {
 		_ = s.write(ctx, "advance the sequences", `SELECT jetbox.advance_sequences()`) // a lost connection also ends the wait for the lease
 	}
 	l.paused = o.Paused
+	return nil
 }
 
 // tryStreams keeps a standby from becoming ready until NATS has accepted its stream settings. Otherwise a rolling

@@ -1,4 +1,4 @@
--- The rules of configurations, which relays and workers store. See outbox/program.go.
+-- The rules and schedules of configurations, which relays and workers store. See outbox/program.go.
 
 -- drop_standby_rules deletes the rules that neither a program nor a connected process declares, and returns whether any rule still
 -- depends on a connected process.
@@ -25,3 +25,23 @@ CREATE OR REPLACE FUNCTION jetbox.drop_standby_rules() RETURNS boolean LANGUAGE 
 		FOR UPDATE SKIP LOCKED))
 	SELECT EXISTS (SELECT FROM jetbox.subject WHERE standby_lock IS NOT NULL)
 $$;
+
+-- check_schedules raises JB033 if one of a program's schedules would replace another subject's schedule of the same name, unless this program
+-- has declared that schedule too. "schedules" has the format of jetbox.program.
+CREATE OR REPLACE FUNCTION jetbox.check_schedules(program text, schedules jsonb) RETURNS void
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+DECLARE
+	taken record;
+BEGIN
+	WITH listed AS (SELECT p.name AS owner, s.key AS name, s.value ->> 'Subject' AS subject FROM jetbox.program p, jsonb_each(p.schedules) s)
+	SELECT other.*, own.subject AS own_subject INTO taken
+	FROM (SELECT s.key AS name, s.value ->> 'Subject' AS subject FROM jsonb_each(schedules) s EXCEPT SELECT r.name, r.subject FROM jetbox.repeat r) own
+	JOIN (TABLE listed UNION ALL SELECT NULL, r.name, r.subject FROM jetbox.repeat r WHERE NOT r.from_file) other USING (name)
+	WHERE other.subject <> own.subject AND (program, other.name, other.subject) NOT IN (TABLE listed) LIMIT 1;
+	IF FOUND THEN
+		RAISE EXCEPTION 'schedule "%" already enqueues %, and all subjects share the names of schedules: choose another name for the schedule of %, or %',
+			taken.name, taken.subject, taken.own_subject,
+			coalesce('remove the existing schedule from program ' || taken.owner, 'remove the existing schedule with: jetbox schedule cancel ' || taken.name)
+			USING ERRCODE = 'JB033';
+	END IF;
+END $$;
