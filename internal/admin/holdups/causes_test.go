@@ -322,6 +322,12 @@ var incidents = map[string]struct {
 		l.relay()
 		l.exec(`SELECT jetbox.enqueue('jobs.a', '1', headers => '{"Job-Priority": "10"}')`)
 	}, holdups.PriorityIgnored, []string{"The priorities of jobs on jobs.a have no effect.", "at_once"}},
+	"a listener has no handler": {func(l *lab) {
+		l.exec(`SELECT jetbox.store_listeners('worker', '[{"subject": "jobs.mail", "pattern": "orders.>"}]')`)
+	}, holdups.ListenerWithoutHandler, []string{"the listener jobs.mail", "orders.>", "jetbox listener remove jobs.mail"}},
+	"two processes declare different rules": {func(l *lab) {
+		l.exec(`SELECT jetbox.merge_rules('{"jobs.a": {"ordered": true, "at_once": 8}}', '1h'), jetbox.merge_rules('{"jobs.a": {"ordered": true}}', '1h')`)
+	}, holdups.RulesDiffer, []string{"different rules for jobs.a", "Depending on the process, at_once is 8 or not set."}},
 	"somebody has paused a subject": {func(l *lab) {
 		l.pauseSubject("")
 	}, holdups.SubjectPaused, []string{"The subject jobs.a is paused", "3 jobs are waiting", "jetbox resume subject jobs.a"}},

@@ -95,7 +95,7 @@ func Find(f Facts) []Holdup {
 	}
 	jobs := f.jobs()
 	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(jobs), f.broker(), f.unusableStreams(), f.refused(), f.subscriptions(), f.unconsumed(), f.pauses(), jobs, f.eventConsumers(jobs),
-		f.keys(), f.died(), f.transactions(), f.behind(), f.standIns(), f.priorities())
+		f.keys(), f.died(), f.transactions(), f.behind(), f.standIns(), f.priorities(), f.declarations())
 	if slices.ContainsFunc(list, func(h Holdup) bool { return h.Check == ReadOnly }) { // workers cannot process messages in a read-only database
 		list = slices.DeleteFunc(list, blamesWorker)
 	}
