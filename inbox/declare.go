@@ -1,6 +1,7 @@
 package inbox
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
@@ -49,6 +50,18 @@ func (p queuePlan) declaration(d store.Declaration) *store.Declaration {
 		}
 	}
 	return &d
+}
+
+// register records that the worker is starting, and gives each handler the prefix of its idempotency keys.
+func (w *queueWorker) register(ctx context.Context, dryRun bool) error {
+	prefixes, err := w.declaration.Register(ctx, w.postgres.Pool, dryRun)
+	if err != nil || dryRun {
+		return err
+	}
+	for _, h := range w.admission.Handlers {
+		h.KeyPrefix = cmp.Or(prefixes[h.Subject], w.declaration.Program)
+	}
+	return nil
 }
 
 // declareWithoutStream stores the declaration of a queue whose stream does not exist yet. The leader then defers the queue's messages

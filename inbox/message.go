@@ -42,7 +42,7 @@ type Message[T any] struct {
 }
 
 // IdempotencyKey is the same for every attempt at this message by this consumer, even if the handler moves to another
-// queue. Send it along to other services.
+// queue or the consumer is renamed. Send it along to other services.
 func (m Message[T]) IdempotencyKey() string { return m.consumer + "/" + m.ID.String() }
 
 // newMessage returns a fresh copy that the handler may modify.
@@ -52,7 +52,7 @@ func newMessage[T any](d *delivery.Delivery) (Message[T], error) {
 	return Message[T]{
 		ID: d.Env.ID, Subject: d.Subject(), Key: d.Env.Key, Headers: wire.WithoutOptions(d.Env.Headers),
 		ContentType: p.ContentType, Payload: payload,
-		Attempt: d.Attempt, Cursor: d.Cursor, StoredAt: d.Meta.Timestamp, EnqueuedAt: d.DueAt(), ExpiresAt: d.ExpiresAt(), consumer: d.Worker(),
+		Attempt: d.Attempt, Cursor: d.Cursor, StoredAt: d.Meta.Timestamp, EnqueuedAt: d.DueAt(), ExpiresAt: d.ExpiresAt(), consumer: d.KeyPrefix(),
 		Priority: d.Priority(),
 	}, err
 }

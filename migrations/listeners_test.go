@@ -161,3 +161,18 @@ func TestListener_GetsEachEventOnceUntilItEnds(t *testing.T) {
 		})
 	}
 }
+
+func TestKeyPrefix_StaysWithASubjectOnAWorkQueue(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('JOBS', '^jobs[.]', true), ('EVENTS', '^events[.]', false)`)
+	for _, tt := range []struct{ program, handlers, want string }{
+		{"worker", "{jobs.pay, jobs.mail.>, events.a}", `{"events.a": "worker", "jobs.pay": "worker", "jobs.mail.>": "worker"}`},
+		{"billing", "{jobs.pay, jobs.mail.a, jobs.new, events.a}", `{"events.a": "billing", "jobs.new": "billing", "jobs.pay": "worker", "jobs.mail.a": "worker"}`},
+		{"shop", "{jobs.pay, jobs.new}", `{"jobs.new": "billing", "jobs.pay": "worker"}`},
+	} {
+		if got := ask[string](t, db, `SELECT jetbox.key_prefixes($1, $2::text::text[])::text`, tt.program, tt.handlers); got != tt.want {
+			t.Errorf("the prefixes of %s are %s, want %s", tt.program, got, tt.want)
+		}
+	}
+}

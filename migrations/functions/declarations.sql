@@ -64,21 +64,36 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enabl
 			AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = (c.stream, c.name))) ORDER BY 1)
 $$;
 
--- register_worker is called once before a worker stores its declaration, and returns the worker's start time. It raises JB031 if the worker
--- must not start: see start_listeners.
-CREATE OR REPLACE FUNCTION jetbox.register_worker(declaration jsonb) RETURNS timestamptz
+-- register_worker is called once before a worker stores its declaration, and returns the worker's start time and the result of
+-- key_prefixes. It raises JB031 if the worker must not start: see start_listeners.
+CREATE OR REPLACE FUNCTION jetbox.register_worker(declaration jsonb, OUT started_at timestamptz, OUT prefixes jsonb)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
 DECLARE
 	mine CONSTANT jetbox.worker_handlers := jsonb_populate_record(NULL::jetbox.worker_handlers, declaration);
-	started_at CONSTANT timestamptz := clock_timestamp();
 BEGIN
+	started_at := clock_timestamp();
 	IF NOT mine.fallback THEN
 		INSERT INTO jetbox.program (name, from_worker) SELECT mine.program, true
 		WHERE NOT EXISTS (SELECT FROM jetbox.program p WHERE p.name = mine.program) ON CONFLICT DO NOTHING;
 		PERFORM jetbox.start_listeners(mine.program, mine.known, mine.listeners);
+		prefixes := jetbox.key_prefixes(mine.program, mine.known);
 	END IF;
-	RETURN started_at;
 END $$;
+
+-- key_prefixes returns the name with which the idempotency keys of each of a program's handlers begin. That is the program's own name, unless the
+-- program has taken over the handler's subject on a work queue. The handler then keeps its predecessor's prefix for good, because any job of that
+-- subject may already have made a call, even one that a crash has left no record of.
+CREATE OR REPLACE FUNCTION jetbox.key_prefixes(program text, handlers text[]) RETURNS jsonb
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+	WITH stored AS (
+		INSERT INTO jetbox.key_prefix AS k SELECT $1, h.pattern, coalesce(
+			(SELECT own.prefix FROM jetbox.key_prefix own WHERE (own.program, own.pattern) = ($1, h.pattern)),
+			(SELECT old.prefix FROM jetbox.key_prefix old WHERE jetbox.is_queue(h.pattern) AND jetbox.share_subjects(ARRAY[old.pattern], ARRAY[h.pattern])
+				ORDER BY old.used_at DESC LIMIT 1), $1), now()
+		FROM (SELECT DISTINCT unnest(handlers)) AS h (pattern) ORDER BY h.pattern
+		ON CONFLICT ON CONSTRAINT key_prefix_pkey DO UPDATE SET used_at = excluded.used_at RETURNING k.pattern, k.prefix)
+	SELECT jsonb_object_agg(pattern, prefix) FROM stored
+$$;
 
 -- declare_queue stores or renews a declaration, which is given as a JSON object with the columns of jetbox.worker_handlers. It also
 -- releases the messages that have been waiting for its handlers, and registers the consumer unless the object has the key "streamless".

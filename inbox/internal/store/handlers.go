@@ -54,24 +54,26 @@ func (i Interval) MarshalText() ([]byte, error) {
 	return fmt.Appendf(nil, "%d minutes %d microseconds", d/time.Minute, (d % time.Minute).Microseconds()), nil
 }
 
-// Register records that a worker is starting, and stores its listeners. It must be called before Declare. If dryRun is true, it only
-// returns the error that it would otherwise return.
-func (d *Declaration) Register(ctx context.Context, db database.DB, dryRun bool) error {
+const registerSQL = `SELECT started_at, prefixes FROM jetbox.register_worker($1::text::jsonb)`
+
+// Register records that a worker is starting, and stores its listeners. It must be called before Declare. It returns the prefixes of the
+// idempotency keys by the handlers' subjects, unless the worker has no configuration. If dryRun is true, it stores nothing.
+func (d *Declaration) Register(ctx context.Context, db database.DB, dryRun bool) (prefixes map[string]string, err error) {
 	text, err := json.Marshal(d)
 	if err != nil {
-		return fmt.Errorf("encode the worker's declaration: %w", err)
+		return nil, fmt.Errorf("encode the worker's declaration: %w", err)
 	}
 	errUndo := errors.New("dry run")
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
-		if err := tx.QueryRow(ctx, `SELECT jetbox.register_worker($1::text::jsonb)`, string(text)).Scan(&d.StartedAt); err != nil || !dryRun {
+		if err := tx.QueryRow(ctx, registerSQL, string(text)).Scan(&d.StartedAt, &prefixes); err != nil || !dryRun {
 			return err
 		}
 		return errUndo
 	})
 	if err != nil && !errors.Is(err, errUndo) {
-		return fmt.Errorf("register the worker: %w", err)
+		return nil, fmt.Errorf("register the worker: %w", err)
 	}
-	return nil
+	return prefixes, nil
 }
 
 const (
