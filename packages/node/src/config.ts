@@ -130,7 +130,7 @@ export function missingLimit<Tx>(job: Definition<Tx>, shared: Shared): string | 
   return applies.entry.at_once || applies.entry.per_second ? undefined : applies.fix
 }
 
-function matches(pattern: string, subject: string): boolean {
+export function matches(pattern: string, subject: string): boolean {
   const [wanted, parts] = [pattern.split('.'), subject.split('.')]
   const fits = wanted.at(-1) === '>' ? parts.length >= wanted.length : parts.length === wanted.length
   return fits && wanted.every((part, i) => part === '*' || part === '>' || part === parts[i])

@@ -1,6 +1,7 @@
 import { missingLimit } from './config.js'
 import { query } from './database.js'
 import { warn } from './errors.js'
+import { Listeners } from './events.js'
 import { type DeclaredJob, Job } from './job.js'
 import { migrate, work } from './launch.js'
 import { toLogger } from './logger.js'
@@ -34,13 +35,15 @@ export class Jetbox<Tx extends Db, Db = Tx> {
   private readonly middleware: Middleware<Tx>[] = []
   /** Advice on adding a limit, by subject. A job that is only declared has no entry, as the worker may define its limit. */
   private readonly missingLimits = new Map<string, string | undefined>()
+  private readonly listeners: Listeners
   private readonly producer: Producer<Db>
   private readonly tests: TestRunner<Tx, Db>
   private worker: { stopping: AbortController; exited: Promise<void> } | undefined
 
   constructor(private readonly options: ConstructorOptions<Tx, Db>) {
     checkJetboxOptions(options)
-    this.producer = new Producer(options.db, this.middleware, this.missingLimits)
+    this.listeners = new Listeners(options.config)
+    this.producer = new Producer(options.db, this.middleware, this.missingLimits, this.listeners)
     this.tests = new TestRunner(options.db, this.jobs, this.middleware)
   }
 
@@ -56,6 +59,7 @@ export class Jetbox<Tx extends Db, Db = Tx> {
     if (this.declared.has(name) || this.jobs.has(subject)) throw definedTwice(name)
     checkOptions(`job ${name}`, options, jobOptions)
     checkPriority(`job ${name}`, options?.priority)
+    this.listeners.set(subject, options?.listen)
     this.declared.add(name)
     return new Job({ name, subject, options: options as Definition<Tx>['options'] }, this.producer)
   }
@@ -113,6 +117,7 @@ export class Jetbox<Tx extends Db, Db = Tx> {
     const definition = { name, subject, transactional, options, handler } as Definition<Tx>
     checkJobOptions(name, definition.options)
     this.checkPriorities(definition, declared)
+    this.listeners.set(subject, definition.options?.listen)
     this.jobs.set(subject, definition)
     return new Job(definition, this.producer)
   }
@@ -231,7 +236,7 @@ export class Jetbox<Tx extends Db, Db = Tx> {
     await this.worker?.exited
   }
 
-  /** For tests: makes the jobs with the option `listen` receive the events that tx publishes, as a worker would. */
+  /** For tests: makes the jobs with the option `listen` also receive the events that tx publishes in SQL. */
   async registerListeners(tx: Tx): Promise<void> {
     const sql = 'INSERT INTO jetbox.listener VALUES ($1::text, $2::text)'
     for (const { subject, options } of this.jobs.values()) {

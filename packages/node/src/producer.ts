@@ -4,6 +4,7 @@ import { types } from 'node:util'
 import { type Database, query, type Row } from './database.js'
 import { milliseconds } from './duration.js'
 import { describe, warnOnce } from './errors.js'
+import type { Listeners } from './events.js'
 import { fromJSON, toJSON } from './json.js'
 import { type Middleware, type OutgoingJob, surround } from './middleware.js'
 import { afterOptions, checkOptions, enqueueOptions, scheduleOptions } from './options.js'
@@ -46,8 +47,8 @@ const afterSQL = `SELECT jetbox.after(${commonArguments}, message_ids => string_
 const everySQL = `SELECT FROM jetbox.every(${commonArguments},
   name => $5::text, cron => $6::text, time_zone => $7::text, overlap => $8::text)`
 
-const publishSQL = `SELECT nullif(array_to_string(ARRAY (
-  SELECT jetbox.publish(${commonArguments}, message_id => $5::text::uuid)), ','), '') AS ids`
+const publishSQL = `SELECT array_to_string(jetbox.insert_event(${commonArguments},
+  message_id => $5::text::uuid, program => $6::text, listeners => $7::text::jsonb), ',') AS ids`
 
 const slowSeconds = 5
 
@@ -80,6 +81,7 @@ export class Producer<Db> {
     private readonly database: Pick<Database<Db>, 'query' | 'pool'>,
     private readonly middleware: Pick<Middleware, 'enqueue'>[],
     private readonly missingLimits: ReadonlyMap<string, string | undefined>,
+    private readonly listeners: Listeners,
   ) {}
 
   async enqueue(tx: Db, jobs: readonly PreparedJob[]): Promise<string[]> {
@@ -100,9 +102,10 @@ export class Producer<Db> {
 
   async publish(tx: Db, subject: string, payload: unknown, options: PublishOptions): Promise<string[]> {
     checkOptions(`event ${subject}`, options, ['id', ...afterOptions])
-    return this.send([{ kind: { name: subject, subject, options: {} }, payload, options }], encoded =>
-      this.run(tx, publishSQL, [...encoded.flatMap(commonParams), options.id ?? null]).then(idsOf),
-    )
+    return this.send([{ kind: { name: subject, subject, options: {} }, payload, options }], encoded => {
+      const own = [this.listeners.program, this.listeners.matching(subject)]
+      return this.run(tx, publishSQL, [...encoded.flatMap(commonParams), options.id ?? null, ...own]).then(idsOf)
+    })
   }
 
   async every(tx: Db, job: PreparedJob, options: ScheduleOptions): Promise<void> {
