@@ -21,6 +21,7 @@ from ._daemon import Daemon, logger
 from ._database import Adapter, AsyncDatabase, Database, Tx, adapter, is_asynchronous
 from ._definition import Call, Definition
 from ._enqueue import EnqueueMiddleware
+from ._events import Listeners
 from ._job import Job, Rule
 from ._outcomes import JetboxError
 from ._priority import check_priority
@@ -69,7 +70,7 @@ class Jetbox(Client[Tx]):
         config: Mapping[str, Any] | None = None,
         env: Mapping[str, str] | None = None,
     ) -> None:
-        super().__init__(db, around_enqueue)
+        super().__init__(db, around_enqueue, Listeners(config or {}))
         for name, value in {"processes": processes, "max_jobs_per_process": max_jobs_per_process}.items():
             if value is not None and not (isinstance(value, int) and value > 0):
                 raise JetboxError(f"{name} is {value!r}: set it to a positive integer, or omit it")
@@ -127,6 +128,7 @@ class Jetbox(Client[Tx]):
             raise JetboxError(f"the job {job.name} is defined twice: rename one of them")
         if self._worker:
             raise JetboxError(f"the job {job.name} was defined after the worker had started: define it earlier")
+        self._listeners.add(job.subject, job.options.get("listen"))
         self._handlers.jobs[job.subject] = job
 
     def _source(self) -> Source:
@@ -249,7 +251,7 @@ class Jetbox(Client[Tx]):
             worker.stop()
 
     def register_listeners(self, tx: Tx) -> None:
-        """For tests: make the jobs with the option listen receive the events that tx publishes, as a worker would."""
+        """For tests: make the jobs with the option listen also receive the events that tx publishes in SQL."""
         complete(_testing.register_listeners(self._handlers, self._sql(tx)))
 
     async def aregister_listeners(self, tx: Tx) -> None:

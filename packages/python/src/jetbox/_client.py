@@ -11,6 +11,7 @@ from zoneinfo import ZoneInfo
 from ._coroutines import complete, enter
 from ._database import SQL, AsyncDatabase, Database, Tx, is_asynchronous, transaction
 from ._enqueue import EnqueueMiddleware, JobID, NewJob, Overlap, Producer, PublishOptions, new_job, timestamp
+from ._events import Listeners
 from ._outcomes import JetboxError
 from ._status import JobStatus, checked, pauses, read_status
 
@@ -23,8 +24,13 @@ _REMOVE_SCHEDULE = "DELETE FROM jetbox.repeat WHERE name = %s::text RETURNING na
 class Client(Generic[Tx]):
     """Each change takes effect only if tx commits. The methods with the prefix a are for asynchronous adapters."""
 
-    def __init__(self, db: Database[Tx] | AsyncDatabase[Tx], around_enqueue: Sequence[EnqueueMiddleware]) -> None:
-        self._db, self._producer = db, Producer(around_enqueue)
+    def __init__(
+        self,
+        db: Database[Tx] | AsyncDatabase[Tx],
+        around_enqueue: Sequence[EnqueueMiddleware],
+        listeners: Listeners | None = None,
+    ) -> None:
+        self._db, self._producer, self._listeners = db, Producer(around_enqueue), listeners or Listeners({})
 
     def _sql(self, tx: Tx) -> SQL:
         return SQL(self._db, tx, False)
@@ -41,10 +47,12 @@ class Client(Generic[Tx]):
 
     def publish(self, tx: Tx, subject: str, payload: object, **options: Unpack[PublishOptions]) -> list[str]:
         """Enqueue one job for each handler that listens to the event, and return their IDs. The payload is JSON."""
-        return complete(self._producer.publish(self._sql(tx), new_job(subject, payload, None, options, None)))
+        event = new_job(subject, payload, None, options, None)
+        return complete(self._producer.publish(self._sql(tx), event, self._listeners))
 
     async def apublish(self, tx: Tx, subject: str, payload: object, **options: Unpack[PublishOptions]) -> list[str]:
-        return await self._producer.publish(self._asql(tx), new_job(subject, payload, None, options, None))
+        event = new_job(subject, payload, None, options, None)
+        return await self._producer.publish(self._asql(tx), event, self._listeners)
 
     def after(self, tx: Tx, ids: Iterable[JobID], job: NewJob) -> str:
         """Enqueue a job that runs when the jobs in ids have ended with any outcome. tx must have enqueued them."""

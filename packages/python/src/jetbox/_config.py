@@ -17,7 +17,7 @@ _HANDLER_KEYS = (
     *("retry_delay", "max_retry_delay", "on_declined", "on_dead"),
 )
 _TERMS = {
-    r"(handler for|subject) jobs\.": "the job ",
+    r"(handler for|(?<!the )subject) jobs\.": "the job ",
     r"\bthen: jobs\.": "next: ",
     r"(\w+): true\b": r"\1=True",
     r"--http-addr( \(or HTTP_ADDR\))?|\bHTTP_ADDR\b": "the option dashboard",

@@ -13,6 +13,7 @@ from ._arguments import FORM_HEADER, Form
 from ._callbacks import is_async_callback
 from ._coroutines import Scope, enter_middleware
 from ._database import SQL, sqlstate
+from ._events import Listeners
 from ._job import EXPIRY_HEADER
 from ._json import check_keys
 from ._outcomes import JetboxError
@@ -25,6 +26,10 @@ Overlap = Literal["skip", "queue"]
 _JOB = "%s::text, %s::text::json, key => %s::text, headers => %s::text::json"
 # The subquery sees the schedule as it was before the statement.
 _EVERY = f"SELECT '' FROM jetbox.every(%s::text, %s::text, {_JOB}, time_zone => %s::text, overlap => %s::text)"
+_PUBLISH = (
+    f"SELECT unnest(jetbox.insert_event({_JOB}, "
+    "message_id => %s::text::uuid, program => %s::text, listeners => %s::text::jsonb))::text"
+)
 _TRACE_HEADERS = ("traceparent", "tracestate", "sentry-trace")
 
 
@@ -202,13 +207,13 @@ class Producer:
             members = "{" + ",".join(map(str, ids)) + "}"
             return (await sql(f"SELECT jetbox.after(%s::text::uuid[], {_JOB})::text", members, *_params(job)))[0]
 
-    async def publish(self, sql: SQL, event: NewJob) -> list[str]:
+    async def publish(self, sql: SQL, event: NewJob, listeners: Listeners) -> list[str]:
         async with self._around(sql, [event]) as [event]:
             if special := [name for name in _special_options(event) if name != "id"]:
                 raise JetboxError(f"the event {event.name} cannot have {special[0]}: remove it")
             _, payload, key, headers = _params(event)
-            statement = f"SELECT jetbox.publish({_JOB}, message_id => %s::text::uuid)::text"
-            return await sql(statement, event.name, payload, key, headers if event.headers else None, _text(event.id))
+            params = event.name, payload, key, headers if event.headers else None, _text(event.id)
+            return await sql(_PUBLISH, *params, listeners.program, listeners.matching(event.name))
 
     async def every(
         self, sql: SQL, name: str, cron: str, job: NewJob, time_zone: str | ZoneInfo, overlap: Overlap
