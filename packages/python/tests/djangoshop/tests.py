@@ -34,7 +34,7 @@ from jetbox.django._database import DjangoDatabase
 from jetbox.django._options import options_of, triggered
 
 from .framework import InvalidTask, TaskResultDoesNotExist, TaskResultStatus, signals
-from .tasks import act, decorated, echo, index, pay
+from .tasks import act, decorated, echo, index, pay, ship
 
 
 def rows(sql: str) -> Any:
@@ -45,10 +45,10 @@ def rows(sql: str) -> Any:
 
 class BackendTests(TestCase):
     def test_an_event_enqueues_the_task_that_listens_to_it(self) -> None:
-        with patch.dict(pay.func.jetbox_options, listen=["orders.>"]):
+        with patch.dict(ship.func.jetbox_options, listen=["orders.>"]):
             register_listeners()
         ids = publish("orders.placed", {}, key="ada")
-        self.assertEqual([(job.id, job.name, job.key) for job in enqueued()], [(ids[0], pay.module_path, "ada")])
+        self.assertEqual([(job.id, job.name, job.key) for job in enqueued()], [(ids[0], ship.module_path, "ada")])
 
     def test_the_commit_callbacks_of_a_task_run_once(self) -> None:
         def callback(task_result: Any, **kwargs: Any) -> None:

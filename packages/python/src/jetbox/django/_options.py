@@ -20,6 +20,15 @@ SETTINGS = ("task_defaults", "task_options")
 """The keys of a backend's OPTIONS that give options to its tasks."""
 STEPS = ("next", "on_declined", "on_dead")
 
+_NOT_MERGED = "Events are never merged. For direct calls, use using(task, {})"
+_NOT_FOR_LISTENERS = {
+    "key": "Pass key= to publish, and use using(task, key=...) for direct calls",
+    "unique": _NOT_MERGED.format("unique_key=..."),
+    "wait": _NOT_MERGED.format("unique_key=..., wait=..."),
+    "longest_wait": _NOT_MERGED.format("unique_key=..., wait=..., longest_wait=..."),
+}
+"""The options that only enqueue applies, each with its replacement for a task that listens to events."""
+
 triggered: dict[str, str] = {}
 """Maps the path of each function that has the option cron or listen to that option's name."""
 
@@ -31,13 +40,13 @@ class InvalidOptions(JetboxError):
 class TaskOptions(Options, total=False):
     transactional: bool
     """Runs the task in an atomic block, which is committed exactly once."""
-    key: str
+    key: str | None
     """The parameter whose value groups tasks for ordered and for the limits per key."""
-    unique: str
+    unique: str | None
     """The parameter by which a task is merged into a waiting task with the same value, unless that is None."""
-    wait: str
+    wait: str | None
     """Delays a unique task, so that its duplicates are merged into it."""
-    longest_wait: str
+    longest_wait: str | None
     """Debounces: each duplicate replaces the arguments and restarts the wait, for at most this long in total."""
     next: Task
     """Runs after this task has succeeded, with its result as the arguments and the same key."""
@@ -89,9 +98,15 @@ def time_zone_of(name: str, given: str | ZoneInfo | None) -> str | ZoneInfo:
 def _check_names(name: str, function: Callable[..., Any], given: Mapping[str, Any]) -> None:
     if unknown := given.keys() - TaskOptions.__optional_keys__:
         raise InvalidOptions(f"the task {name} has the unknown option {min(unknown)}: see jetbox.django.TaskOptions")
+    for option, fix in _NOT_FOR_LISTENERS.items():
+        if given.get("listen") and given.get(option):
+            raise InvalidOptions(
+                f"the task {name} has the options listen and {option}, but {option} would not apply to the jobs of "
+                f"an event: remove {option}, or override it with None. {fix}"
+            )
     for parameter in (given.get("key"), given.get("unique")):
         if parameter and parameter not in signature(function).parameters:
             raise InvalidOptions(f"the task {name} has no parameter {parameter}: key and unique must name parameters")
     for option, needed in (("wait", "unique"), ("longest_wait", "wait")):
-        if option in given and needed not in given:
+        if given.get(option) and needed not in given:
             raise InvalidOptions(f"the task {name} has the option {option}, which needs {needed}: add that option")
