@@ -10,6 +10,7 @@ from typing import Any
 import django
 from django.conf import settings as django_settings
 from django.core.checks import CheckMessage, run_checks
+from django.db import connections, transaction
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
@@ -21,6 +22,7 @@ from .._connection import with_database
 from .._coroutines import complete
 from .._database import SQL
 from .._enqueue import NewJob, new_job
+from .._events import Listeners
 from .._outcomes import JetboxError
 from .._priority import check_priority
 from ._checks import check_backend
@@ -39,10 +41,14 @@ from ._framework import (
 from ._options import SETTINGS, options_of
 from ._results import new_result, read_result
 from ._running import define
-from ._tasks import discover, parameters, subject
+from ._tasks import discover, import_views, parameters, subject
+
+_STORE_LISTENERS = "SELECT jetbox.store_listeners(%s::text, %s::text::jsonb)"
 
 # Django creates a backend for each thread, so the tasks are kept here, by the backend's alias and their subject.
 _tasks: dict[str, dict[str, Task]] = {}
+# The listeners of each backend, with the OPTIONS and the number of tasks for which they were collected.
+_listeners: dict[str, tuple[tuple[Mapping[str, Any], int], Listeners]] = {}
 
 
 @dataclass(frozen=True)
@@ -127,8 +133,20 @@ class Backend(BaseTaskBackend):
     def _middleware(self, option: str) -> list[Any]:
         return [_imported(middleware) for middleware in self.options.get(option, ())]
 
-    def _client(self) -> Client[None]:
-        return Client(self.database, self._middleware("around_enqueue"))
+    def _client(self, listeners: Listeners | None = None) -> Client[None]:
+        return Client(self.database, self._middleware("around_enqueue"), listeners)
+
+    def _listeners(self) -> Listeners:
+        """Return the listeners that the worker would have. They are cached until the tasks or the settings change."""
+        if (cached := _listeners.get(self.alias)) and cached[0] == (self.options, len(self._tasks)):
+            return cached[1]
+        discover()
+        import_views()
+        tasks, listeners = list(self._tasks.values()), Listeners(self.options.get("config") or {})
+        for task in tasks:
+            listeners.add(subject(task), options_of(task, self.options, import_steps=False).get("listen"))
+        _listeners[self.alias] = (self.options, len(tasks)), listeners
+        return listeners
 
     def _prepare(self, task: Task, args: Any, kwargs: Any, overrides: Mapping[str, Any]) -> PreparedTask:
         if UNSUPPORTED:
@@ -183,14 +201,27 @@ def backend_for(alias: str) -> Backend:
     return backend
 
 
+def backends_on(using: str) -> list[Backend]:
+    """Return the backends that use the database whose alias is `using`."""
+    return [each for each in task_backends.all() if isinstance(each, Backend) and each.database.alias == using]
+
+
 def install_schema(using: str) -> None:
     """Install or upgrade the schema, if a backend uses the database whose alias is `using`."""
-    for backend in task_backends.all():
-        if isinstance(backend, Backend) and backend.database.alias == using:
-            source = backend.empty_application()._source()
-            url = source.url
-            if not source.is_adapter:
-                # That URL names the real database, even while Django is connected to a test database.
-                [name] = backend.database.query(None, "SELECT current_database()::text", [])
-                url = with_database(url, name)
-            backend.empty_application(env={**backend.options.get("env", {}), "DATABASE_URL": url}).migrate()
+    for backend in backends_on(using):
+        source = backend.empty_application()._source()
+        url = source.url
+        if not source.is_adapter:
+            # That URL names the real database, even while Django is connected to a test database.
+            [name] = backend.database.query(None, "SELECT current_database()::text", [])
+            url = with_database(url, name)
+        backend.empty_application(env={**backend.options.get("env", {}), "DATABASE_URL": url}).migrate()
+
+
+def store_listeners(backend: Backend, listeners: Listeners) -> list[str]:
+    """Store a backend's listeners. Returns an explanation for each one that was skipped as a possible rename."""
+    if not (given := listeners.all()):
+        return []
+    with transaction.atomic(backend.database.alias), connections[backend.database.alias].cursor() as cursor:
+        cursor.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")  # to see what a starting worker has stored
+        return complete(backend._sql(_STORE_LISTENERS, listeners.program, given, role="jetbox_worker"))

@@ -7,10 +7,8 @@ from functools import partial
 from typing import Any
 
 from django.apps import apps
-from django.conf import settings
 from django.core import checks
 from django.db import router
-from django.urls import get_resolver
 from django.utils.module_loading import import_string
 
 from .._app import Jetbox
@@ -20,7 +18,7 @@ from .._daemon import binary
 from .._outcomes import JetboxError
 from ._framework import UNSUPPORTED, InvalidTask, Task
 from ._options import STEPS, InvalidOptions, options_of, triggered
-from ._tasks import discover
+from ._tasks import discover, import_views
 
 # These patterns find the usual mistakes, and name the task and the valid values. The daemon checks the rest.
 _UNIT = "(ns|[uµμ]s|ms|s|m|h|d|w)"
@@ -48,8 +46,7 @@ def check_backend(
     ids = {message.id for message in found}
     if is_child() or "jetbox.W002" in ids or any(message.is_serious() for message in found):
         return
-    if getattr(settings, "ROOT_URLCONF", None):  # the worker also has the tasks that the views import
-        _ = get_resolver().urlconf_module
+    import_views()
     where = f"TASKS[{alias!r}]"
     yield from _check_patterns(where, options, [task.module_path for task in tasks.values()])
     if any(options_of(task, options, import_steps=False).get("transactional") for task in list(tasks.values())):
@@ -81,7 +78,7 @@ def _check_settings(
         return
     try:
         create_application()
-    except (TypeError, ImportError, JetboxError) as error:
+    except (TypeError, AttributeError, ImportError, JetboxError) as error:
         yield checks.Error(f"{where}['OPTIONS'] is invalid: {error}", hint="Correct the option.", id="jetbox.E003")
     if not apps.is_installed("jetbox.django"):
         message = f"{where} uses jetbox, but its migrations and its worker command are missing."

@@ -67,7 +67,8 @@ def enqueue_many(calls: Iterable[PreparedTask]) -> list[TaskResult]:
 
 def publish(subject: str, payload: object, *, backend: str = "default", **options: Unpack[PublishOptions]) -> list[str]:
     """Enqueue each task that listens to the event, and return the IDs of those jobs. The payload is JSON."""
-    return backend_for(backend)._client().publish(None, subject, payload, **options)
+    chosen = backend_for(backend)
+    return chosen._client(chosen._listeners()).publish(None, subject, payload, **options)
 
 
 def after(results: Iterable[TaskResult], call: PreparedTask) -> TaskResult:
@@ -122,7 +123,7 @@ def wait_for(job_id: JobID, *, timeout: float, backend: str = "default") -> JobS
 
 
 def register_listeners(*, backend: str = "default") -> None:
-    """For a TestCase: make the tasks with the option listen receive the events that the test publishes."""
+    """For a TestCase: make the tasks with the option listen also receive the events that are published in SQL."""
     backend_for(backend).application().register_listeners(None)
 
 

@@ -6,6 +6,8 @@ from importlib import import_module
 from typing import Any
 
 from django.apps import apps
+from django.conf import settings
+from django.urls import get_resolver
 from django.utils.module_loading import module_has_submodule
 
 from .._arguments import Parameters
@@ -17,6 +19,12 @@ def discover() -> None:
     for app in apps.get_app_configs():
         if module_has_submodule(app.module, "tasks"):
             _import_tree(f"{app.name}.tasks")
+
+
+def import_views() -> None:
+    """Import the URLconf, as the worker's system checks do. The worker also has the tasks that the views import."""
+    if urlconf := getattr(settings, "ROOT_URLCONF", None):
+        _ = get_resolver(urlconf).urlconf_module
 
 
 def _import_tree(path: str) -> None:

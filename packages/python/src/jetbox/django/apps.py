@@ -1,12 +1,13 @@
+from importlib import import_module
 from typing import Any
 
 from django.apps import AppConfig
 from django.db import connections, router
-from django.db.models.signals import pre_migrate
+from django.db.models.signals import post_migrate, pre_migrate
 
 from .._daemon import logger
 from .._outcomes import JetboxError
-from ._backend import install_schema
+from ._backend import backends_on, install_schema, store_listeners
 
 
 class JetboxConfig(AppConfig):
@@ -15,6 +16,7 @@ class JetboxConfig(AppConfig):
 
     def ready(self) -> None:
         pre_migrate.connect(_install_first, sender=self)
+        post_migrate.connect(_store_listeners, sender=self)
 
 
 def _install_first(using: str, **kwargs: Any) -> None:
@@ -26,6 +28,29 @@ def _install_first(using: str, **kwargs: Any) -> None:
             raise
         # An administrator may manage the schema, with privileges that this user lacks.
         logger.warning("the jetbox schema was not upgraded: %s", error)
+
+
+def _store_listeners(using: str, **kwargs: Any) -> None:
+    """Store the listeners, so that they get the events of every publisher before their worker has started."""
+    # The command flush also sends this signal, without a plan. A test database may be kept, and outlive the tasks.
+    if "plan" not in kwargs or _is_testing() or not _has_schema(using):
+        return
+    for backend in backends_on(using):
+        try:
+            listeners = backend._listeners()
+        except Exception as error:  # as in the system check jetbox.W002, since a task may need a later migration
+            logger.warning("the listeners were not stored, because the tasks cannot be imported: %r", error)
+            continue
+        try:
+            for explanation in store_listeners(backend, listeners):
+                print(f"jetbox has skipped a listener: {explanation}", file=kwargs.get("stdout"))
+        except JetboxError as error:  # an administrator may manage the schema
+            logger.warning("the listeners were not stored, so the worker will store them when it starts: %s", error)
+
+
+def _is_testing() -> bool:
+    """Report whether setup_test_environment has been called, which test runners do before they create databases."""
+    return hasattr(import_module("django.test.utils")._TestState, "saved_data")
 
 
 def _has_schema(using: str) -> bool:
