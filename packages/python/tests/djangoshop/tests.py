@@ -83,6 +83,7 @@ class BackendTests(TestCase):
             patch.object(connections, "all", return_value=[other]),
         ):
             self.assertRaisesRegex(JetboxError, "on_commit", echo.enqueue, 1)
+            self.assertRaisesRegex(JetboxError, "on_commit", publish, "orders.placed", 1)
         self.assertEqual(enqueued(), [])
 
     @override_settings(TIME_ZONE="Asia/Tokyo")

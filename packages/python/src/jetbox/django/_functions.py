@@ -68,6 +68,7 @@ def enqueue_many(calls: Iterable[PreparedTask]) -> list[TaskResult]:
 def publish(subject: str, payload: object, *, backend: str = "default", **options: Unpack[PublishOptions]) -> list[str]:
     """Enqueue each task that listens to the event, and return the IDs of those jobs. The payload is JSON."""
     chosen = backend_for(backend)
+    chosen.database.refuse_other_transaction()
     return chosen._client(chosen._listeners()).publish(None, subject, payload, **options)
 
 
