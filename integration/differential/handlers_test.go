@@ -46,6 +46,7 @@ const (
 	answers       behavior = "answers"        // not SQL; reports a failure, and commits an answer before or just after that
 	claims        behavior = "claims"         // not SQL; calls jetbox.claim
 	undecodable   behavior = "undecodable"    // not for scripts; see reportUndecodable
+	hears         behavior = "hears"          // not for scripts; see servicesSQL
 	batches       behavior = "batches"        // SQL only; a Go program uses OnBatch, whose jobs may share a transaction despite a rule
 )
 
@@ -54,7 +55,7 @@ const subjectInBatches = "b"
 
 var sqlFunctions = map[behavior]string{
 	succeeds: "app.handle", batches: "app.handle", flaky: "app.flaky", fails: "app.fail", failsFirstJob: "app.fail_first", declines: "app.decline", enqueuesPages: "app.page",
-	holdsItsRow: "app.hold",
+	holdsItsRow: "app.hold", hears: "app.hear",
 }
 
 // Commands and requests run long enough that some are in flight when the broker is lost. By default they run for less than

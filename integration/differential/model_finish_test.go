@@ -12,7 +12,7 @@ import (
 
 // finish waits long enough for any stall to become visible, removes every obstacle, and waits for the jobs to end.
 func (p *performance) finish(ctx context.Context) error {
-	if err := errors.Join(p.awaitTransaction(ctx), p.awaitEnds(ctx, stallLimit+3*slack, nil), p.look(ctx)); err != nil {
+	if err := errors.Join(p.stopServices(ctx), p.awaitTransaction(ctx), p.awaitEnds(ctx, stallLimit+3*slack, nil), p.look(ctx)); err != nil {
 		return err
 	}
 	p.endpoint.recover()
@@ -44,7 +44,7 @@ func (p *performance) finish(ctx context.Context) error {
 	if err := errors.Join(p.awaitEnds(ctx, 45*time.Second, help), p.look(ctx)); err != nil {
 		return err
 	}
-	if err := errors.Join(p.sendLateDuplicates(ctx), p.readVacancies(ctx)); err != nil {
+	if err := errors.Join(p.sendLateDuplicates(ctx), p.readVacancies(ctx), p.drainServices(ctx)); err != nil {
 		return err
 	}
 	// A graceful shutdown lets any duplicate that is still running finish.

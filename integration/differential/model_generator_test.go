@@ -62,7 +62,7 @@ func generate(seed uint64) script {
 	g.addVariants(s)
 	s = g.addTransactions(s)
 	g.addExpiry(s)
-	return g.addEvents(g.addDefaults(g.addPriorities(g.addBacklog(s))))
+	return addServices(seed, g.addEvents(g.addDefaults(g.addPriorities(g.addBacklog(s)))))
 }
 
 // addEvents makes the handlers a and b listen, and publishes some of their plain jobs as events.

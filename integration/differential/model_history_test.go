@@ -17,6 +17,10 @@ type history struct {
 	looks     []look
 	aborts    []string // the errors of the application's transactions
 	vacancies []vacancy
+
+	serviceSteps []serviceStep
+	publications []publication
+
 	// retriedAll is when the test first ran jetbox retry --all to finish the remaining jobs, or zero if it has not.
 	retriedAll time.Time
 }

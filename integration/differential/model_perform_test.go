@@ -28,6 +28,7 @@ type performance struct {
 	queues          map[string]string   // the queue of each subject in the file that is being deployed
 	lastData        string              // the data directory of the process that ended last
 	open            *transaction        // the application's transaction, until it has been added to the history
+	services        services
 	history
 	byID map[string]*job
 }
@@ -40,6 +41,8 @@ func (p *performance) perform(ctx context.Context, i instruction) error {
 	switch i.verb() {
 	case useNATS, shrinkQueues, declare:
 		return nil
+	case startService, stopService, killService, migrateService, removeListener, retire:
+		return p.performForService(ctx, i)
 	case stallMaintenance:
 		return p.exec(ctx, stallSQL, i.number("seconds"))
 	case waitAWhile:

@@ -31,6 +31,7 @@ type reporter func(what string, j *job, details ...any)
 var specification = []func(*history, reporter){
 	endsOnceAndFinally, failsOnlyThroughItsHandler, neverRunsTwice, staysCancelledOrPaused,
 	obeysOrderAndLimits, runsWhenItMay, viewsAgree, statusReportsStuckJobs, sparesTheApplication, keepsItsLeader, servesTheMostUrgent,
+	deliversEachEventOnce,
 }
 
 // check returns one violation of each kind that the history has.

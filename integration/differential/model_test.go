@@ -72,6 +72,7 @@ var modelScripts = map[string]string{
 	"a backlog that drains quietly":   "use-tiny-queues; start; " + quietBacklog.String(),
 	"jobs that are checked ahead":     checkedAhead,
 	"due jobs beside a backlog":       "use-tiny-queues; " + dueBesideBacklog.String(),
+	"renamed and removed listeners":   renamesAndRemovals,
 	"expired jobs under a rate limit": expiredBacklog.String(),
 	"a last attempt that outlasts the expiry time": "handler subject=a via=http takes=6s; endpoint subject=a is=rejected; wait seconds=2; " +
 		"send name=g1 subject=a count=2 expires=3s; wait seconds=7",
@@ -211,7 +212,7 @@ func play(t *testing.T, binary string, s script) ([]violation, string) {
 	limited := func(name string, do func(context.Context) error) error {
 		ctx, cancel := context.WithTimeoutCause(ctx, 3**stepLimit, fmt.Errorf("timed out after %v", 3**stepLimit))
 		defer cancel()
-		fmt.Fprintf(&timeline, "%s %5.1fs %s\n", time.Now().UTC().Format("15:04:05.000"), p.clock.now().Seconds(), name)
+		fmt.Fprintf(&timeline, "%s %5.1fs %s\n", wallClock(time.Now()), p.clock.now().Seconds(), name)
 		if err := do(ctx); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
@@ -226,12 +227,21 @@ func play(t *testing.T, binary string, s script) ([]violation, string) {
 	if err == nil {
 		err = limited("finish", p.finish)
 	}
+	if err != nil {
+		err = errors.Join(err, p.stopServices(ctx))
+	}
 	var h *history
 	if err == nil {
 		h, err = p.complete(ctx)
 	}
 	for _, e := range p.events {
 		fmt.Fprintf(&timeline, "%v %s %v failed: %t\n", e.span, e.verb, e.filter, e.failed)
+	}
+	for _, s := range p.serviceSteps {
+		fmt.Fprintf(&timeline, "%s to %s %s refused: %t\n", wallClock(s.began), wallClock(s.returned), s.instruction, s.refused)
+	}
+	for n, e := range p.publications {
+		fmt.Fprintf(&timeline, "%s event %d was heard by %v\n", wallClock(e.began), n, e.heardBy)
 	}
 	for _, j := range p.jobs {
 		fmt.Fprintln(&timeline, j.describe())
