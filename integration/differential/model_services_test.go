@@ -100,10 +100,11 @@ func (g *generator) serviceLife(service string, changes int) (s script) {
 	}
 	stop, gap := instruct(stopService, "service", service), instruct(waitAWhile, "seconds", 2)
 	old := serviceVersion{service, []string{"mail"}, []string{"search"}}
+	wasRenamed := map[string]bool{} // these handlers never listen again, which would give their module two listeners
 	mayMigrate(old)
 	s = append(s, start(old))
 	for n := range changes {
-		name := oneOf(g, slices.Concat(old.listens, old.handles, []string{fmt.Sprint("audit", n)})...)
+		name := oneOf(g, slices.Concat(old.listens, where(old.handles, func(h string) bool { return !wasRenamed[h] }), []string{fmt.Sprint("audit", n)})...)
 		remove, listens, next := instruct(removeListener, "service", service, "handler", name), slices.Contains(old.listens, name), old.listening(name)
 		if listens {
 			next = old.handling(name)
@@ -112,6 +113,7 @@ func (g *generator) serviceLife(service string, changes int) (s script) {
 		case change < 3 && len(old.listens) > 0: // a rolling rename, which is refused, and then one of the two correct procedures
 			name = oneOf(g, old.listens...)
 			next = old.without(name).listening(fmt.Sprint(moduleOf(name), "-", n+2))
+			wasRenamed[name] = true
 			mayMigrate(next)
 			s = append(s, start(oneOf(g, next, next.handling(name))), stop, gap)
 			if g.chance(25) {
