@@ -125,6 +125,7 @@ var listenerScripts = map[string]string{
 	"its program is retired": `start shop mail=orders.>; start app search=orders.>; retire shop ! still running; stop shop; retire shop; publish orders.placed -> search`,
 
 	"a migration stores it":           `start app-1 mail; migrate app mail=orders.>; renew app-1; publish orders.placed -> mail`,
+	"its program never starts":        `migrate shop mail=orders.>; retire shop; publish orders.placed`,
 	"a migration skips a rename":      `start app mail=orders.>; migrate app new=orders.placed audit=users.* ! jetbox listener remove jobs.mail; publish orders.placed -> mail; publish users.a -> audit`,
 	"a migration has a wrong subject": `migrate app a.>=orders.> ! single subject; migrate app a=orders.>.a ! cannot listen; migrate app a=orders.a* ! cannot listen; migrate app a=*.*.>`,
 	"the publisher defines it":        `publish orders.placed mail=orders.> mail=*.placed -> mail; publish orders.placed`,

@@ -54,8 +54,8 @@ func servesTheMostUrgent(h *history, report reporter) {
 	}
 }
 
-// hasLine reports whether the job is ordered with the other jobs of its key. Jobs without a key count as one key, except for periodic runs.
-func (j *job) hasLine() bool { return j.key != "" || !j.messages.periodic }
+// passesDeadLetters reports whether the job is a periodic run without a key, which no dead letter blocks.
+func (j *job) passesDeadLetters() bool { return j.key == "" && j.messages.periodic }
 
 // servesKeysInTurn checks the part of rule 5 that concerns fairness. While a job waits, another key may use the turn that it
 // already has, and one more. Only under a rate limit is each turn a single job.
@@ -71,7 +71,7 @@ func servesKeysInTurn(h *history, report reporter) {
 			}
 			turns := map[string]int{}
 			for _, o := range where(h.jobs, func(o *job) bool {
-				return o.subject == j.subject && o.hasLine() && urgency(h, o, p.rule) <= j.priority()
+				return o.subject == j.subject && urgency(h, o, p.rule) <= j.priority()
 			}) {
 				if turns[o.key] += len(where(o.runs, func(r run) bool { return r.from > j.due+slack && r.from < life.to })); turns[o.key] > 2 {
 					report("a job waits while another key gets several turns", j, "key", o.key)
@@ -97,7 +97,7 @@ func waitsOnlyForItsLimit(h *history, j *job, r rule, life span) bool {
 func urgency(h *history, j *job, r rule) int {
 	highest := j.priority()
 	for _, o := range where(h.jobs, func(o *job) bool { return o.subject == j.subject && o.key == j.key }) {
-		if r.ordered && j.hasLine() || j.messages.uniqueKey && o.messages.uniqueKey {
+		if r.ordered || j.messages.uniqueKey && o.messages.uniqueKey {
 			highest = max(highest, o.priority())
 		}
 	}

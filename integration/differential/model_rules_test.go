@@ -345,7 +345,7 @@ func (h *history) answeredDuring(runs []run) bool {
 // overtaken returns a job that was sent during s, and that started after a later job of its key.
 func overtaken(h *history, subject string, s span) *job {
 	jobs := where(h.jobs, func(j *job) bool {
-		return j.subject == subject && j.hasLine() && j.sent > s.from && j.due == j.sent && !j.messages.uniqueKey && len(j.runs) > 0
+		return j.subject == subject && !j.passesDeadLetters() && j.sent > s.from && j.due == j.sent && !j.messages.uniqueKey && len(j.runs) > 0
 	})
 	for i, j := range jobs {
 		last := j.runs[len(j.runs)-1]
@@ -368,7 +368,9 @@ func deadLettersBlockTheirKeys(h *history, report reporter) {
 			return p.rule.ordered && p.filter.selects(j) && p.certainly.widened(-2*time.Second-slack, -tickInterval).covers(s)
 		})
 	}
-	jobs := where(h.jobs, func(j *job) bool { return j.hasLine() && j.due == j.sent && !j.messages.uniqueKey && len(j.runs) > 0 })
+	jobs := where(h.jobs, func(j *job) bool {
+		return !j.passesDeadLetters() && j.due == j.sent && !j.messages.uniqueKey && len(j.runs) > 0
+	})
 	for _, j := range jobs {
 		death, died := j.sighted(dead)
 		if !died || j.forgotten || !isOrdered(j, span{j.sent, max(death.changed, j.runs[0].to)}) {

@@ -53,8 +53,9 @@ var modelScripts = map[string]string{
 		"wait seconds=15; endpoint subject=a; retry; wait seconds=12",
 	"a new rate limit on retries": "handler subject=a via=http does=fails-twice; send name=g1 subject=a count=20; wait seconds=4; " +
 		"rule subject=a per-second=2; wait seconds=10",
-	"a Go handler under rules": goHandlerUnderRules + "; rule subject=a at-once=1; wait seconds=5; send name=g2 subject=a count=20; wait seconds=3",
-	"undecodable payloads":     "handler subject=a via=http; start go=true; stop; send name=g1 subject=a count=6; wait seconds=8",
+	"a Go handler under rules":               goHandlerUnderRules + "; rule subject=a at-once=1; wait seconds=5; send name=g2 subject=a count=20; wait seconds=3",
+	"undecodable payloads":                   "handler subject=a via=http; start go=true; stop; send name=g1 subject=a count=6; wait seconds=8",
+	"a program that never starts is retired": "migrate-service service=billing listens=mail; retire service=billing; wait seconds=1",
 	"a snoozed key": "handler subject=a via=http; endpoint subject=a key=x is=snoozed; send name=g1 subject=a count=6 keys=x,y; wait seconds=4; " +
 		"start go=true; stop; wait seconds=13; endpoint subject=a key=x",
 	"cancellations that stay open": "handler subject=a via=sql does=holds-its-row; handler subject=b via=http; rule subject=b ordered=true; wait seconds=3; " +

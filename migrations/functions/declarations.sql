@@ -73,8 +73,6 @@ DECLARE
 BEGIN
 	started_at := clock_timestamp();
 	IF NOT mine.fallback THEN
-		INSERT INTO jetbox.program (name, from_worker) SELECT mine.program, true
-		WHERE NOT EXISTS (SELECT FROM jetbox.program p WHERE p.name = mine.program) ON CONFLICT DO NOTHING;
 		PERFORM jetbox.start_listeners(mine.program, mine.known, mine.listeners);
 		prefixes := jetbox.key_prefixes(mine.program, mine.known);
 	END IF;

@@ -56,6 +56,7 @@ CREATE OR REPLACE FUNCTION jetbox.add_listener(subject text, pattern text, progr
 $$;
 
 -- store_listeners stores a program's listeners before its workers start. It skips the possible renames, and returns an explanation for each.
+-- It also adds the program to jetbox.program, so that it can be retired.
 CREATE OR REPLACE FUNCTION jetbox.store_listeners(program text, listeners jsonb) RETURNS SETOF text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
 DECLARE
@@ -69,6 +70,8 @@ BEGIN
 			'or a pattern such as orders.>', invalid.subject, invalid.pattern USING ERRCODE = 'invalid_parameter_value';
 	END IF;
 	PERFORM jetbox.lock_listeners();
+	INSERT INTO jetbox.program (name, from_worker) SELECT program, true
+	WHERE NOT EXISTS (SELECT FROM jetbox.program p WHERE p.name = program) ON CONFLICT DO NOTHING;
 	RETURN QUERY SELECT format('handler %1$s cannot begin to listen to %2$s, because program %3$s already has the listener %4$s for %5$s, which this '
 		'configuration lacks, and a renamed handler would run twice for each event. If the handler was renamed, either keep the subject %4$s, or stop '
 		'the old version and run "jetbox listener remove %4$s". If these are two programs, give each its own consumer name (worker.consumer)',
