@@ -57,6 +57,12 @@ func program(dir string) string {
 	return words.Quoted(exe)
 }
 
+// withProgram adapts the commands in a refusal from Postgres, which cannot know how this binary is run.
+func withProgram(refusal string) string {
+	dir, _ := os.Getwd() // on error, the binary's absolute path is used
+	return strings.ReplaceAll(refusal, `"jetbox `, `"`+program(dir)+" ")
+}
+
 // step returns the advice for the problem h, followed by the command that the user should run, if there is one.
 func step(h holdups.Holdup, f upDatabaseFlags, c consumerFlags) string {
 	if h.Command == "" {

@@ -38,7 +38,7 @@ func storeListeners(ctx context.Context, w console, db *pgx.ConnConfig, file con
 		return err
 	}
 	for _, reason := range skipped {
-		_, _ = fmt.Fprintln(w.stderr, "warning: a listener was skipped:", reason)
+		_, _ = fmt.Fprintln(w.stderr, "warning: a listener was skipped:", withProgram(reason))
 	}
 	_, err = fmt.Fprintf(w.stderr, "listeners stored: %d\n", len(listeners)-len(skipped))
 	return err

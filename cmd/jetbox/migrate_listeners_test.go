@@ -15,7 +15,7 @@ func TestMigrateUp_StoresListenersAndSkipsARename(t *testing.T) {
 		code          int
 	}{
 		{"{subject: jobs.mail, listen: [orders.>], exec: [cat]}", "listeners stored: 1", exitOK},
-		{"{subject: jobs.new, listen: [orders.>], exec: [cat]}", "jetbox listener remove jobs.mail", exitOK},
+		{"{subject: jobs.new, listen: [orders.>], exec: [cat]}", " listener remove jobs.mail", exitOK},
 		{"{subject: jobs.>, listen: [users.>], exec: [cat]}", "single subject", exitFailure},
 		{"{subject: jobs.new, lisen: [users.>], exec: [cat]}", "the listeners were not stored", exitUsage},
 	} {

@@ -41,7 +41,7 @@ BEGIN
 	IF FOUND THEN
 		RAISE EXCEPTION 'schedule "%" already enqueues %, and all subjects share the names of schedules: choose another name for the schedule of %, or %',
 			taken.name, taken.subject, taken.own_subject,
-			coalesce('remove the existing schedule from program ' || taken.owner, 'remove the existing schedule with: jetbox schedule cancel ' || taken.name)
+			coalesce('remove the existing schedule from program ' || taken.owner, format('remove the existing schedule with "jetbox schedule cancel %s"', taken.name))
 			USING ERRCODE = 'JB033';
 	END IF;
 END $$;

@@ -8,6 +8,7 @@ from django.db.models.signals import post_migrate, pre_migrate
 from .._daemon import logger
 from .._outcomes import JetboxError
 from ._backend import backends_on, install_schema, store_listeners
+from ._console import jetbox_command
 
 
 class JetboxConfig(AppConfig):
@@ -43,7 +44,8 @@ def _store_listeners(using: str, **kwargs: Any) -> None:
             continue
         try:
             for explanation in store_listeners(backend, listeners):
-                print(f"jetbox has skipped a listener: {explanation}", file=kwargs.get("stdout"))
+                pastable = explanation.replace('"jetbox ', f'"{jetbox_command(backend.alias)} ')
+                print(f"jetbox has skipped a listener: {pastable}", file=kwargs.get("stdout"))
         except JetboxError as error:  # an administrator may manage the schema
             logger.warning("the listeners were not stored, so the worker will store them when it starts: %s", error)
 

@@ -1,6 +1,5 @@
 import argparse
 import os
-import shlex
 import subprocess
 import sys
 import threading
@@ -14,7 +13,7 @@ from jetbox import Jetbox, JetboxError, _child
 from jetbox._daemon import binary
 from jetbox._spawning import EntryPoint
 from jetbox.django._backend import backend_for
-from jetbox.django._console import show_logs
+from jetbox.django._console import jetbox_command, show_logs
 
 _OVERRIDES = ("queues", "concurrency", "processes", "max_jobs_per_process")
 
@@ -46,9 +45,7 @@ class Command(BaseCommand):
         return super().execute(*args, **options)
 
     def handle(self, *args: Any, backend: str, command: list[str], reload: bool, **options: Any) -> None:
-        program = ["-m", "django"] if sys.argv[0].endswith("__main__.py") else [sys.argv[0]]
-        selection = [] if backend == "default" else ["--backend", backend]
-        os.environ["JETBOX_COMMAND"] = shlex.join(["python", *program, "jetbox", *selection])
+        os.environ["JETBOX_COMMAND"] = jetbox_command(backend)
         overrides = {name: options[name] for name in _OVERRIDES if options[name] is not None}
         try:
             if command:
