@@ -86,7 +86,8 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS
 	WITH stored AS (
 		INSERT INTO jetbox.key_prefix AS k SELECT $1, h.pattern, coalesce(
 			(SELECT own.prefix FROM jetbox.key_prefix own WHERE (own.program, own.pattern) = ($1, h.pattern)),
-			(SELECT old.prefix FROM jetbox.key_prefix old WHERE jetbox.is_queue(h.pattern) AND jetbox.share_subjects(ARRAY[old.pattern], ARRAY[h.pattern])
+			(SELECT old.prefix FROM jetbox.key_prefix old WHERE jetbox.is_queue(h.pattern)
+				AND CASE WHEN old.pattern || h.pattern ~ '[*>]' THEN jetbox.share_subjects(ARRAY[old.pattern], ARRAY[h.pattern]) ELSE old.pattern = h.pattern END
 				ORDER BY old.used_at DESC LIMIT 1), $1), now()
 		FROM (SELECT DISTINCT unnest(handlers)) AS h (pattern) ORDER BY h.pattern
 		ON CONFLICT ON CONSTRAINT key_prefix_pkey DO UPDATE SET used_at = excluded.used_at RETURNING k.pattern, k.prefix)
