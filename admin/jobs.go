@@ -32,6 +32,9 @@ type Filter struct {
 	// Payload selects jobs by fields of their JSON payload. Each key is a field path, such as "order.id", and each value is
 	// the text that the field must equal.
 	Payload map[string]string
+	// Event selects the jobs that an event created for its listeners, but not their next steps. It is the event's ID, its subject, or
+	// a pattern such as orders.>.
+	Event string
 }
 
 // Job is an entry in a list of jobs.

@@ -32,31 +32,35 @@ func (c listCommand) Run(ctx context.Context, w console) error {
 		if err != nil {
 			return err
 		}
-		page := message.Found{Next: c.Cursor}
-		var jobs []message.ListedJob
-		for reported, more := time.Now(), true; more; {
-			size := maxPage
-			if !c.All {
-				size = min(size, int(c.Limit)-len(jobs))
-			}
-			if page, err = message.Find(ctx, conn, message.Search{Filter: f, Cursor: page.Next, Limit: size, Previews: true}); err != nil {
-				return err
-			}
-			jobs = append(jobs, page.Jobs()...)
-			if more = page.Next != "" && (c.All || len(page.Messages) == size && len(jobs) < int(c.Limit)); more && time.Since(reported) > 2*time.Second {
-				reported = time.Now()
-				_, _ = fmt.Fprintf(w.stderr, "found %s so far%s\n", messages(int64(len(jobs))), searched(page))
-			}
-		}
-		if len(jobs) > 0 || page.Next == "" {
-			err = c.print(w, jobs)
-		}
-		if page.Next != "" {
-			_, _ = fmt.Fprintf(w.stderr, "found %s%s, and there may be more. To continue, repeat the command with --cursor %s or with --all\n",
-				messages(int64(len(jobs))), searched(page), page.Next)
-		}
-		return err
+		return c.list(ctx, w, conn, f)
 	})
+}
+
+func (c listCommand) list(ctx context.Context, w console, conn *pgx.Conn, f jobfilter.Filter) (err error) {
+	page := message.Found{Next: c.Cursor}
+	var jobs []message.ListedJob
+	for reported, more := time.Now(), true; more; {
+		size := maxPage
+		if !c.All {
+			size = min(size, int(c.Limit)-len(jobs))
+		}
+		if page, err = message.Find(ctx, conn, message.Search{Filter: f, Cursor: page.Next, Limit: size, Previews: true}); err != nil {
+			return err
+		}
+		jobs = append(jobs, page.Jobs()...)
+		if more = page.Next != "" && (c.All || len(page.Messages) == size && len(jobs) < int(c.Limit)); more && time.Since(reported) > 2*time.Second {
+			reported = time.Now()
+			_, _ = fmt.Fprintf(w.stderr, "found %s so far%s\n", messages(int64(len(jobs))), searched(page))
+		}
+	}
+	if len(jobs) > 0 || page.Next == "" {
+		err = c.print(w, jobs)
+	}
+	if page.Next != "" {
+		_, _ = fmt.Fprintf(w.stderr, "found %s%s, and there may be more. To continue, repeat the command with --cursor %s or with --all\n",
+			messages(int64(len(jobs))), searched(page), page.Next)
+	}
+	return err
 }
 
 // print adds a column for the priority only if a job has one.

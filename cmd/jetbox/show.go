@@ -19,7 +19,7 @@ type showCommand struct {
 	operatorFlags
 	natsFlags
 	Config string    `placeholder:"FILE" help:"Configuration file with the streams (JETBOX_CONFIG; default jetbox.yaml, if it exists)."`
-	ID     uuid.UUID `arg:"" help:"The job's ID, a UUID."`
+	ID     uuid.UUID `arg:"" help:"The ID of a job or an event, a UUID."`
 }
 
 func (c showCommand) Run(ctx context.Context, w console) error {
@@ -38,12 +38,12 @@ func (c showCommand) Run(ctx context.Context, w console) error {
 		if err != nil {
 			return err
 		}
+		if status.Status == message.Unknown {
+			return c.showEvent(ctx, w, conn)
+		}
 		story, err := message.ReadStory(ctx, conn, status.ID)
 		if err != nil {
 			return err
-		}
-		if status.Status == message.Unknown {
-			return fmt.Errorf("no job has the ID %s, or the job is so old that its records have been deleted", c.ID)
 		}
 		if len(story) > 0 {
 			story[0].Priority = status.Priority
@@ -89,6 +89,21 @@ func (c showCommand) Run(ctx context.Context, w console) error {
 		}
 		return showLogs(w, story)
 	})
+}
+
+// showEvent lists the jobs of the event that has the command's ID.
+func (c showCommand) showEvent(ctx context.Context, w console, conn *pgx.Conn) error {
+	event, err := message.FindEvent(ctx, conn, c.ID)
+	if err != nil {
+		return err
+	}
+	if event == nil {
+		return fmt.Errorf("no job has the ID %s, or the job is so old that its records have been deleted. No job of an event with this ID is on record either", c.ID)
+	}
+	if !c.JSON {
+		_, _ = fmt.Fprintf(w.stdout, "%s is an event on %s, which created these jobs:\n\n", c.ID, harmless(event.Subject))
+	}
+	return listCommand{operatorFlags: c.operatorFlags, All: true}.list(ctx, w, conn, jobfilter.Filter{Event: c.ID.String()})
 }
 
 // showLogs prints what handlers have written, line by line.

@@ -17,6 +17,24 @@ CREATE OR REPLACE FUNCTION jetbox.event_job_id(event uuid, event_subject text, s
 	SELECT encode(substr(uuid_send(event), 1, 9) || substr(sha256(uuid_send(event) || convert_to(event_subject || ' ' || subject, 'UTF8')), 1, 7), 'hex')::uuid
 $$;
 
+-- event_header returns the header Event-Id or Event-Subject, whose values need no escapes. It does not parse the JSON, which would be slower,
+-- and would fail for some headers of dead letters.
+CREATE OR REPLACE FUNCTION jetbox.event_header(headers json, name text) RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+	SELECT split_part(split_part(headers::text, '"' || name || '":', 2), '"', 2)
+$$;
+
+-- event_id returns the ID of the event that created a job, or NULL. A job that has only inherited or copied an event's headers, such as
+-- a next step, does not count: its ID is not the one that the event gives to its subject.
+CREATE OR REPLACE FUNCTION jetbox.event_id(id uuid, subject text, headers json) RETURNS uuid LANGUAGE plpgsql STABLE STRICT PARALLEL SAFE AS $$
+DECLARE
+	event CONSTANT text := jetbox.event_header(headers, 'Event-Id');
+BEGIN
+	IF translate(event, '123456789abcdef', '000000000000000') <> '00000000-0000-0000-0000-000000000000' THEN -- it is not a UUID
+		RETURN NULL;
+	END IF;
+	RETURN CASE WHEN id = jetbox.event_job_id(event::uuid, jetbox.event_header(headers, 'Event-Subject'), subject) THEN event::uuid END;
+END $$;
+
 -- insert_event enqueues a job for each handler that listens to the subject, and the event itself if a stream keeps it. It returns their IDs, or
 -- NULL if there are none. The packages for Node and Python also pass their program and its listeners: see unstored_listeners.
 CREATE OR REPLACE FUNCTION jetbox.insert_event(

@@ -24,6 +24,8 @@
 --   since       when the copy was written
 --   until       when the wait ends, if that is known
 --   behind      the first job of its ordered key, if that is another job
+--   event_id    the ID of the event that created the job, if any
+--   event_subject  the subject of that event; ignore it if event_id is NULL
 --
 -- The columns with a job's headers and payload are NULL unless the caller may read the payloads in the outbox.
 
@@ -39,7 +41,8 @@ SELECT h.message_id, h.subject, h.key, h.place, h.precedence, h.waits_for, h.sin
 	0::bigint AS outbox_id, NULL::xid8 AS xid, true AS resend, NULL::text AS unique_key,
 	CASE WHEN (SELECT jetbox.may_read_payloads()) THEN h.headers END AS headers,
 	CASE WHEN (SELECT jetbox.may_read_payloads()) THEN h.payload END AS payload,
-	CASE WHEN (SELECT jetbox.may_read_payloads()) THEN h.payload_bytes END AS payload_bytes, h.content_type
+	CASE WHEN (SELECT jetbox.may_read_payloads()) THEN h.payload_bytes END AS payload_bytes, h.content_type,
+	jetbox.event_id(h.message_id, h.subject, h.headers) AS event_id, jetbox.event_header(h.headers, 'Event-Subject') AS event_subject
 FROM (
 	SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, NULL::uuid AS came_from,
 		'dead_letter' AS place, 1 AS precedence, 'operator' AS waits_for, died_at AS since, NULL::timestamptz AS until, NULL::uuid AS behind
@@ -87,7 +90,8 @@ SELECT o.message_id, o.subject, o.key, o.place, 7 AS precedence, CASE o.place WH
 	o.id AS outbox_id, o.xid, o.resend IS TRUE AS resend, o.unique_key,
 	CASE WHEN (SELECT jetbox.may_read_payloads()) THEN o.headers END AS headers,
 	CASE WHEN (SELECT jetbox.may_read_payloads()) THEN o.payload END AS payload,
-	CASE WHEN (SELECT jetbox.may_read_payloads()) THEN o.payload_bytes END AS payload_bytes, o.content_type
+	CASE WHEN (SELECT jetbox.may_read_payloads()) THEN o.payload_bytes END AS payload_bytes, o.content_type,
+	jetbox.event_id(o.message_id, o.subject, o.headers) AS event_id, jetbox.event_header(o.headers, 'Event-Subject') AS event_subject
 FROM (
 	SELECT o.*, CASE WHEN EXISTS (
 		SELECT FROM jetbox.relay_position p WHERE o.subject ~ p.takes AND jetbox.covers(p.snap, p.prev_snap, p.pos_id, o.id, o.xid) OFFSET 0

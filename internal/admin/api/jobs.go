@@ -17,6 +17,7 @@ import (
 type listJobsInput struct {
 	Subject  string    `query:"subject" doc:"A subject, or a pattern with wildcards such as jobs.>"`
 	Key      string    `query:"key"`
+	Event    string    `query:"event" doc:"Only jobs that an event created for its listeners: the event's ID, its subject, or a pattern such as orders.>"`
 	Status   string    `query:"status" enum:"scheduled,waiting,running,retrying,done,dead,cancelled,merged,expired,published"`
 	Since    time.Time `query:"since" doc:"Only jobs that were enqueued at or after this time"`
 	Until    time.Time `query:"until" doc:"Only jobs that were enqueued before this time"`
@@ -63,6 +64,7 @@ func (a *API) listJobs(ctx context.Context, in *listJobsInput) (*listJobsOutput,
 	}
 	f := jobfilter.Filter{
 		Subject: in.Subject, Key: in.Key, Status: in.Status, Since: in.Since, Until: in.Until, Error: in.Error, Consumer: in.Consumer, Payload: payload,
+		Event: in.Event,
 	}
 	out := &listJobsOutput{}
 	return out, a.search(ctx, f, func() error {

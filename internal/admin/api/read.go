@@ -42,7 +42,7 @@ type getInput struct {
 	Prefer string    `header:"Prefer" doc:"An alternative to the wait parameter, in seconds, for example wait=30."`
 	// Related messages are returned only on request, because finding them requires a search that would slow down polling
 	// clients.
-	Related bool `query:"related" doc:"Also returns the job that created this job, and the jobs that this job created"`
+	Related bool `query:"related" doc:"Also returns the job or event that created this job, the other jobs of that event, and the jobs that this job created"`
 }
 
 type getOutput struct {

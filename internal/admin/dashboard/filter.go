@@ -21,7 +21,7 @@ type filterForm struct{ url.Values }
 
 // filterFields are the names of the form's fields. The fields "q", "queue" and "only" are for lists, and cannot be used to
 // cancel or retry jobs.
-var filterFields = []string{"q", "queue", "only", "state", "subject", "key", "since", "before", "zone", "error", "consumer", "payload"}
+var filterFields = []string{"q", "queue", "only", "state", "subject", "key", "event", "since", "before", "zone", "error", "consumer", "payload"}
 
 func readFilterForm(r *http.Request) filterForm {
 	form := filterForm{url.Values{}}
@@ -49,7 +49,7 @@ func (f filterForm) With(name, value string) template.URL {
 
 // HasDetails reports whether any field in the form's collapsible section is set.
 func (f filterForm) HasDetails() bool {
-	return slices.ContainsFunc([]string{"subject", "key", "since", "before", "error", "consumer", "payload"}, f.Has)
+	return slices.ContainsFunc([]string{"subject", "key", "event", "since", "before", "error", "consumer", "payload"}, f.Has)
 }
 
 // CanCancel reports whether the filter may match jobs that can be cancelled.
@@ -64,7 +64,7 @@ func (f filterForm) CanRetry() bool { return f.CanCancel() && f.Get("state") == 
 // Letters returns the query string that selects the matching dead letters, or "" if the filter excludes them or has a condition that the
 // page for a redrive lacks.
 func (f filterForm) Letters() template.URL {
-	if slices.ContainsFunc([]string{"q", "queue", "only", "since", "before", "payload"}, f.Has) || f.Get("state") != jobfilter.Dead && (f.Has("state") || !f.HasDetails()) {
+	if slices.ContainsFunc([]string{"q", "queue", "only", "event", "since", "before", "payload"}, f.Has) || f.Get("state") != jobfilter.Dead && (f.Has("state") || !f.HasDetails()) {
 		return ""
 	}
 	return filterForm{url.Values{"subject": {f.Get("subject")}, "key": {f.Get("key")}, "consumer": {f.Get("consumer")}}}.With("reason", f.Get("error"))
@@ -72,7 +72,7 @@ func (f filterForm) Letters() template.URL {
 
 // filter converts the form to a job filter, and checks that the user is allowed to apply it.
 func (d *Dashboard) filter(v *visit, form filterForm) (f jobfilter.Filter, err error) {
-	f = jobfilter.Filter{Subject: form.Get("subject"), Key: form.Get("key"), Status: form.Get("state"), Error: form.Get("error"), Consumer: form.Get("consumer")}
+	f = jobfilter.Filter{Subject: form.Get("subject"), Key: form.Get("key"), Status: form.Get("state"), Error: form.Get("error"), Consumer: form.Get("consumer"), Event: form.Get("event")}
 	var wrongSince, wrongUntil error
 	f.Since, wrongSince = parseTime(form.Get("since"), form.Get("zone"))
 	f.Until, wrongUntil = parseTime(form.Get("before"), form.Get("zone"))

@@ -125,9 +125,12 @@ var listStates = []string{"", jobfilter.Waiting, jobfilter.Running, jobfilter.Re
 func (d *Dashboard) messages(v *visit, f holdups.Facts) (answer, error) {
 	if id, err := uuid.Parse(strings.TrimSpace(v.r.FormValue("q"))); err == nil {
 		status, err := message.ReadStatus(v.ctx(), d.db, id)
-		// If no message has this ID, the UUID may be a key, so it is used as a search text instead.
 		if err != nil || status.Status != message.Unknown {
 			return answer{to: "messages/" + id.String()}, err
+		}
+		// If no message or event has this ID, the UUID may be a key, so it is used as a search text instead.
+		if event, err := message.FindEvent(v.ctx(), d.db, id); err != nil || event != nil {
+			return answer{to: "messages?event=" + id.String()}, err
 		}
 	}
 	l, err := d.list(v, f, pageRows)

@@ -60,6 +60,9 @@ func (d *Dashboard) message(v *visit, facts holdups.Facts) (answer, error) {
 	case err != nil:
 		return answer{}, err
 	case p.Status.Status == message.Unknown:
+		if event, err := message.FindEvent(v.ctx(), d.db, id); err != nil || event != nil {
+			return answer{to: "../messages?event=" + id.String()}, err
+		}
 		return answer{}, &mistake{http.StatusNotFound, "No job has this ID, or the job is so old that its records have been deleted."}
 	case p.ID != id: // RunNow has given the message a new ID
 		return answer{to: p.ID.String()}, nil
@@ -104,6 +107,9 @@ func (p *messagePage) tell(story []message.Moment) {
 		when := words.Moment(m.At)
 		if i > 0 {
 			when = "+ " + words.Span(m.At.Sub(story[i-1].At))
+		}
+		if m.What == message.FromEvent {
+			p.Event = &message.Origin{ID: *m.Other, Subject: m.Text}
 		}
 		p.Steps = append(p.Steps, step{m, m.Badge(), when})
 	}

@@ -25,6 +25,7 @@ func TestDashboard_InABrowser(t *testing.T) {
 			"redrives a group of dead letters":                   redriveAGroup,
 			"tries all messages of a hold-up at once":            tryAllNow,
 			"shows what is at work, and cancels it":              cancelWhatIsAtWork,
+			"finds the jobs of an event, and cancels them":       cancelTheJobsOfAnEvent,
 			"shows times on the visitor's clock":                 onTheVisitorsClock,
 			"lets a reader see and change nothing":               readOnly,
 			"works without JavaScript":                           withoutJavaScript,

@@ -40,12 +40,18 @@ const shortID = 8 // the number of characters at the end of an ID that lists sho
 // rowSQL returns the conditions that can be evaluated on a single row, without reading the job's history.
 func (q query) rowSQL() string {
 	text := `@text = '' OR subject ~ @text_pattern OR key = @text`
+	if wildcard.IsPattern(q.text) {
+		text += ` OR event_subject ~ @text_pattern AND event_id IS NOT NULL`
+	}
 	if len(q.text) == shortID {
 		text += ` OR right(message_id::text, length(@text)) = @text`
 	}
 	sql := jobfilter.RowSQL + ` AND (` + text + `)`
 	if len(q.subjects) > 0 {
 		sql += ` AND subject ~ @subjects`
+	}
+	if q.Event != "" {
+		sql += ` AND ` + jobfilter.EventSQL
 	}
 	if len(q.Payload) > 0 {
 		sql += ` AND ` + jobfilter.PayloadSQL
@@ -199,7 +205,7 @@ func (q query) partlyFinishedSQL() string {
 }
 
 // Unfinished returns all jobs that match f and may still run. It also returns the unfinished jobs that were created by one of
-// the jobs in parents, if they match the subject, key and payload of f.
+// the jobs in parents, if they match the subject, key, event and payload of f.
 //
 // It uses a single snapshot, so if a job finishes at the same time, the result contains either that job or its next step.
 func Unfinished(ctx context.Context, db database.DB, f jobfilter.Filter, parents ...uuid.UUID) (matches []Match, err error) {

@@ -15,6 +15,7 @@ import (
 type Relative struct {
 	ID      uuid.UUID `json:"id"`
 	Subject string    `json:"subject,omitempty"`
+	State   string    `json:"state,omitempty" doc:"Only in same_event: the job's state"`
 	At      time.Time `json:"-"` // when the related message was enqueued; not set for CameFrom
 }
 
@@ -50,14 +51,16 @@ func (b BatchProgress) Progress() string {
 type Kin struct {
 	CameFrom  *Relative      `json:"came_from,omitempty" db:"-" doc:"With related=true: the job that created this job, either from its handler or as a next step such as then or on_dead"`
 	LedTo     []Relative     `json:"led_to,omitempty" db:"-" doc:"With related=true: the first 100 jobs that this job created"`
+	Event     *Origin        `json:"event,omitempty" db:"-" doc:"With related=true: the event that created this job"`
 	SameEvent []Relative     `json:"same_event,omitempty" db:"-" doc:"With related=true: the other jobs of the event that created this job"`
 	MemberOf  []Relative     `json:"member_of,omitempty" db:"-" doc:"The final jobs of the batches that this job belongs to"`
 	Batch     *BatchProgress `json:"batch,omitempty" db:"-" doc:"If this is the final job of a batch, the progress of that batch"`
 }
 
 const (
-	kinSQL   = `SELECT led_to, id, subject, coalesce(enqueued_at, 'epoch') AS at FROM jetbox.kin($1)`
-	eventSQL = `SELECT id, subject, at FROM jetbox.event_jobs($1)`
+	kinSQL   = `SELECT led_to, id, subject, '' AS state, coalesce(enqueued_at, 'epoch') AS at FROM jetbox.kin($1)`
+	eventSQL = `WITH job AS (SELECT * FROM jetbox.event_jobs($1))
+SELECT j.id, j.subject, coalesce(s.state, 'unknown') AS state, j.at FROM job j LEFT JOIN jetbox.states(ARRAY (SELECT id FROM job)) s USING (id) ORDER BY j.subject`
 
 	// batchSQL rechecks the dead members of open batches, because the relay notices a redrive only when all other members have ended.
 	batchSQL = `
@@ -77,6 +80,9 @@ WHERE message_id = $1 OR message_id IN (SELECT batch FROM jetbox.batch_member WH
 func ReadKin(ctx context.Context, db database.DB, id uuid.UUID) (Kin, error) {
 	k, err := readBatches(ctx, db, id)
 	if err != nil {
+		return k, err
+	}
+	if k.Event, err = eventOf(ctx, db, id); err != nil {
 		return k, err
 	}
 	if k.SameEvent, err = database.Collect[Relative](ctx, db, "message: read the jobs of the same event", eventSQL, id); err != nil {
@@ -106,7 +112,7 @@ func readBatches(ctx context.Context, db database.DB, id uuid.UUID) (k Kin, err 
 		if b.ID == id {
 			k.Batch = &b.BatchProgress
 		} else {
-			k.MemberOf = append(k.MemberOf, Relative{b.ID, b.Subject, b.CreatedAt})
+			k.MemberOf = append(k.MemberOf, Relative{ID: b.ID, Subject: b.Subject, At: b.CreatedAt})
 		}
 	}
 	return k, err
@@ -115,13 +121,16 @@ func readBatches(ctx context.Context, db database.DB, id uuid.UUID) (k Kin, err 
 // moments converts k to entries for a message's history, which starts at began.
 func (k Kin) moments(began time.Time) (list []Moment) {
 	add := func(at time.Time, what, text string, r Relative) {
-		list = append(list, Moment{At: at, What: what, Text: strings.TrimSpace(text + r.Subject), Other: &r.ID})
+		list = append(list, Moment{At: at, What: what, Text: strings.TrimSpace(text + r.Subject), Other: &r.ID, OtherState: r.State})
 	}
 	if k.CameFrom != nil {
 		add(began, "came from", "", *k.CameFrom)
 	}
 	for _, r := range k.LedTo {
 		add(r.At, "led to", "", r)
+	}
+	if e := k.Event; e != nil {
+		add(began, FromEvent, "", Relative{ID: e.ID, Subject: e.Subject})
 	}
 	for _, r := range k.SameEvent {
 		add(began, "same event", "", r)

@@ -20,7 +20,7 @@ import (
 // Search requests one page of a list of messages.
 type Search struct {
 	jobfilter.Filter
-	Text     string   // a key, a short ID, or a subject pattern that also matches the subjects below it
+	Text     string   // a key, a short ID, or a pattern for the subject of a job or its event, which also matches the subjects below it
 	Subjects []string // if not empty, the subject must also match one of these patterns
 	Only     string   // Unpublished, Pending or empty
 	Cursor   string   // Found.Next of the previous page
@@ -212,6 +212,8 @@ func (q query) candidatesSQL() string {
 	}
 	dead := held("dead_letter", q.rowSQL())
 	switch {
+	case q.EventID() != nil:
+		return `SELECT message_id FROM (` + q.jobsSQL("true") + `) jobs`
 	case q.Status == jobfilter.Dead:
 		return dead
 	case q.Status == jobfilter.Scheduled:

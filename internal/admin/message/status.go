@@ -5,6 +5,7 @@
 //   - next.go: what a message is waiting for
 //   - story.go: a message's history
 //   - kin.go: related messages
+//   - event.go: the event that created a message
 //   - list.go: the state of many messages, which filter.go selects and search.go pages through
 //   - tail.go: following all messages live
 //

@@ -31,6 +31,9 @@ const (
 // Expiry is the event at a message's expiry time. It may follow the message's end.
 const Expiry = "expiry"
 
+// FromEvent is the entry for the published event that created a message. Its Text is the event's subject, and Other is the event's ID.
+const FromEvent = "from event"
+
 // badges has the labels of events. An event without an entry is displayed by its name.
 var badges = map[string]Badge{
 	inserted:      {"Committed to the outbox", "good"},
@@ -57,7 +60,8 @@ type Moment struct {
 	Other   *uuid.UUID      `json:"other,omitempty"`      // the related message, if any
 	Log     string          `json:"log,omitempty" db:"-"` // the handler's log output
 
-	Priority int `json:"priority,omitempty" db:"-"` // the message's priority, which jetbox show adds to the first event
+	OtherState string `json:"other_state,omitempty" db:"-"` // the state of Other, if it is a job of the same event
+	Priority   int    `json:"priority,omitempty" db:"-"`    // the message's priority, which jetbox show adds to the first event
 
 	consumer string // the consumer that ran the message
 }
@@ -73,6 +77,9 @@ func (m Moment) String() string {
 	}
 	if m.Other != nil {
 		text += " " + m.Other.String()
+	}
+	if m.OtherState != "" {
+		text += ", " + m.OtherState
 	}
 	if m.Priority != 0 {
 		text += fmt.Sprintf(", priority %d", m.Priority)
@@ -90,6 +97,9 @@ func (m Moment) Badge() Badge {
 	}
 	return Badge{strings.ToUpper(m.What[:1]) + m.What[1:], "plain"}
 }
+
+// OtherBadge returns the label for OtherState.
+func (m Moment) OtherBadge() Badge { return Status{State: m.OtherState}.Badge() }
 
 // ReadStory returns a message's history in chronological order, as far as it is still recorded.
 func ReadStory(ctx context.Context, db *pgx.Conn, id uuid.UUID) (story []Moment, err error) {

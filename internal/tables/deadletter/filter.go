@@ -34,7 +34,7 @@ type Filter struct {
 	Start      Place       // neither older nor before it: see Summary.Place; zero is any
 	Previews   bool        // List sets Summary.Preview, because the caller may read payloads
 
-	// Content adds the conditions on the message itself: its subject, key, payload, and the time at which it was enqueued.
+	// Content adds the conditions on the message itself: its subject, key, event, payload, and the time at which it was enqueued.
 	Content jobfilter.Filter
 }
 
@@ -83,6 +83,8 @@ const filterSQL = ` (coalesce(@ids::uuid[], '{}') = '{}' OR message_id = ANY (@i
 	AND @consumer IN ('', consumer) AND subject ~ @subject
 	AND CASE WHEN @whole THEN error_type = @type AND strpos(` + fullReason + `, @word) > 0 AND ` + plainReason + ` = @reason WHEN @reason = '' THEN true ELSE ` + ReasonSQL + ` END
 	AND ` + jobfilter.RowSQL + ` AND ` + jobfilter.PayloadSQL + `
+	AND (@f_event_subject = '' AND @f_event_id::uuid IS NULL OR (SELECT ` + jobfilter.EventSQL + `
+		FROM (SELECT jetbox.event_id(message_id, subject, headers) AS event_id, jetbox.event_header(headers, 'Event-Subject') AS event_subject) e))
 	AND (@f_since::timestamptz IS NULL OR jetbox.enqueued_at(message_id, died_at) >= @f_since OR message_id IN (SELECT jetbox.enqueued_late(@f_since)))
 	AND (@f_until::timestamptz IS NULL OR jetbox.enqueued_at(message_id, died_at) < @f_until AND message_id NOT IN (SELECT jetbox.enqueued_late(@f_until)))
 	AND message_id <> ALL (@except::uuid[])
