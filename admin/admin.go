@@ -65,7 +65,7 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// Handler serves the dashboard at / and the jobs API at /jobs, /batches, /events, /dead, /rules and /stats. To serve it under a prefix, use
+// Handler serves the dashboard at / and the jobs API at /jobs, /batches, /events, /listeners, /dead, /rules and /stats. To serve it under a prefix, use
 // http.StripPrefix. It refuses cross-site browser requests that would change anything.
 type Handler struct {
 	cfg        Config

@@ -13,7 +13,7 @@ var commandGroups = []struct{ title, names string }{
 	{"Running", "up relay worker api"},
 	{"Setup", "migrate login token completion version"},
 	{"Diagnosis", "status doctor health stats errors tail"},
-	{"Jobs", "send list show cancel retry dead schedule pause resume"},
+	{"Jobs", "send list show cancel retry dead schedule listener pause resume"},
 	{"Recovery", "replay stream subscription"},
 	{"Trying it out", "demo bench"},
 }
@@ -39,7 +39,7 @@ func overview(app *kong.Application) string {
 		summaries[c.Name], _, _ = strings.Cut(c.Help+" ", ". ")
 	}
 	var text strings.Builder
-	fmt.Fprintf(&text, "Usage: jetbox <command> [flags]\n\n%s\n\nCommands:\n", app.Help)
+	fmt.Fprintf(&text, "Usage: jetbox <command> [flags]\n\n%s\n", app.Help)
 	for _, group := range commandGroups {
 		fmt.Fprintf(&text, "\n%s\n", group.title)
 		for name := range strings.FieldsSeq(group.names) {

@@ -102,7 +102,7 @@ func (a *API) Ready(ctx context.Context) error {
 // Mount adds the API to mux.
 func (a *API) Mount(mux *http.ServeMux) {
 	h := a.Handler()
-	for _, prefix := range []string{"/jobs", "/jobs/", "/batches", "/events", "/dead", "/dead/", "/rules", "/stats", "/openapi.json"} {
+	for _, prefix := range []string{"/jobs", "/jobs/", "/batches", "/events", "/listeners", "/dead", "/dead/", "/rules", "/stats", "/openapi.json"} {
 		mux.Handle(prefix, h)
 	}
 }
@@ -153,6 +153,7 @@ func (a *API) routes() {
 	register(a, ScopeOperate, "redrive-many", "POST /dead/redrive", ok,
 		"Redrive dead letters, one batch per request", a.redriveMany)
 	register(a, ScopeRead, "get-rules", "GET /rules", ok, "List the subject rules and the schedules", a.getRules)
+	register(a, ScopeRead, "list-listeners", "GET /listeners", ok, "List the handlers that listen to events", a.listListeners)
 	register(a, ScopeRead, "get-stats", "GET /stats", ok, "Get the history of each handler", a.getStats)
 }
 

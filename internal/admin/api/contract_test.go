@@ -78,7 +78,7 @@ func TestDocument_IsValidOpenAPI(t *testing.T) {
 	if err := s.contract.document.Validate(t.Context()); err != nil {
 		t.Errorf("document = %v, want valid OpenAPI 3.1", err)
 	}
-	if paths := s.contract.document.Paths.Keys(); !s.contract.document.IsOpenAPI31OrLater() || len(paths) != 18 {
-		t.Errorf("document = OpenAPI %s with paths %v, want 3.1 and 18", s.contract.document.OpenAPI, paths)
+	if paths := s.contract.document.Paths.Keys(); !s.contract.document.IsOpenAPI31OrLater() || len(paths) != 19 {
+		t.Errorf("document = OpenAPI %s with paths %v, want 3.1 and 19", s.contract.document.OpenAPI, paths)
 	}
 }

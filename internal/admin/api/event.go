@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox"
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
@@ -49,4 +50,16 @@ func (a *API) publish(ctx context.Context, in *createBatchInput) (*publishOutput
 		return err
 	})
 	return &publishOutput{Published{msg.ID, jobs}}, err
+}
+
+type listListenersOutput struct {
+	Body struct {
+		Listeners []operator.Listener `json:"listeners"`
+	}
+}
+
+func (a *API) listListeners(ctx context.Context, _ *struct{}) (out *listListenersOutput, err error) {
+	out = &listListenersOutput{}
+	out.Body.Listeners, err = operator.ListListeners(ctx, a.db)
+	return out, err
 }

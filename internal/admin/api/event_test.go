@@ -1,6 +1,7 @@
 package api_test
 
 import (
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -44,5 +45,23 @@ func TestEventFilter_IsHonoredOrRefusedByEachEndpoint(t *testing.T) {
 		if got.code/100 != 4 {
 			t.Errorf("a request for dead letters = %d %s, want it to be refused", got.code, got.body)
 		}
+	}
+}
+
+func TestListListeners_ShowsAReaderWhoListensToWhat(t *testing.T) {
+	t.Parallel()
+	s := serve(t, api.Config{})
+	conn := s.operator()
+	reader := "Bearer " + s.token(conn, "reader", api.ScopeRead, time.Hour)
+	if got := s.as(reader, "GET", "/listeners"); strings.TrimSpace(got.body) != `{"listeners":[]}` {
+		t.Errorf("without listeners = %d %s, want an empty list", got.code, got.body)
+	}
+	s.execute(listenersSQL)
+	const want = `{"subject":"jobs.mail","pattern":"orders.placed","programs":["shop"],"state":"no_handler","description":"no known process`
+	if got := s.as(reader, "GET", "/listeners"); !strings.Contains(got.body, want) {
+		t.Errorf("GET /listeners = %d %s, want %s", got.code, got.body, want)
+	}
+	if got := s.as("Bearer "+s.token(conn, "producer", api.ScopeProduce, time.Hour), "GET", "/listeners"); got.code != http.StatusForbidden {
+		t.Errorf("with the scope produce = %d %s, want 403", got.code, got.body)
 	}
 }

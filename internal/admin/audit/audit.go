@@ -27,6 +27,7 @@ const (
 	Reschedule      = "reschedule"
 	RecreateStreams = "recreate streams"
 	TakeOverStreams = "take over streams"
+	RemoveListener  = "remove listener"
 	AcceptGap       = "accept gap"
 
 	CreateToken = "create token"

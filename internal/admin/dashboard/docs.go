@@ -72,6 +72,7 @@ var deadExamples = []example{
 
 var ruleExamples = []example{
 	{"get-rules", `URL/rules`, `{"subjects": [{"subject": "jobs.mail", "at_once": 10, "waiting": 3, "at_work": 10}], "schedules": [{"name": "nightly", "cron": "0 3 * * *", "subject": "jobs.report", "next_at": "2026-11-23T03:00:00Z"}]}`},
+	{"list-listeners", `URL/listeners`, `{"listeners": [{"subject": "jobs.mail", "pattern": "orders.placed", "programs": ["shop"], "state": "running", "description": "a running process listens"}]}`},
 	{"get-stats", `'URL/stats?since=24h'`, `{"totals": [{"at": "2026-11-21T10:00:00Z", "handler": "", "done": 5200, "failed": 12, "dead": 1, "backlog": 340, "wait_p50_seconds": 0.012, "wait_p95_seconds": 0.9, "run_p50_seconds": 0.09, "run_p95_seconds": 0.24}], "steps": [], "step_seconds": 900}`},
 }
 

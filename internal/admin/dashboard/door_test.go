@@ -35,13 +35,14 @@ func (i *installation) populated() []string {
 	dead := i.enqueue("jobs.report", `"`+strings.Repeat("x", 120)+`"`)
 	i.exec(`SELECT jetbox.every('nightly', '0 3 * * *', 'jobs.report', '{}', time_zone => 'Europe/Berlin')`)
 	i.exec(`SELECT jetbox.schedule('jobs.a-subject-as-long-as-nobody-wants-it-but-everybody-may-write-it-because-the-limit-is-two-hundred-bytes.with.more.tokens', '{}', run_at => now() + interval '1 hour')`)
+	fromEvent := i.publish()
 	i.until(done, "done")
 	i.until(dead, "dead")
 	i.exec(`INSERT INTO jetbox.running (message_id, consumer, subject, worker, attempt, expires_at, percent, note)
 		VALUES ($1, 'worker', 'jobs.invoice', 'api-2/17', 2, now() + interval '1 hour', 40, $2)`, failed, strings.Repeat("pages", 40))
 	return []string{
 		"/", "/messages", "/messages?state=waiting&subject=jobs.>", "/messages/cancel?subject=jobs.>", "/messages/" + done.String(), "/messages/" + failed.String(), "/messages/" + dead.String(),
-		"/dead-letters", "/dead-letters?all=1", "/dead-letters/redrive?subject=jobs.report", "/schedules", "/workers", "/docs",
+		"/dead-letters", "/dead-letters?all=1", "/dead-letters/redrive?subject=jobs.report", "/schedules", "/workers", "/docs", "/messages/" + fromEvent,
 		"/history?period=hour&at=" + time.Now().UTC().Truncate(time.Minute).Format(time.RFC3339),
 	}
 }

@@ -57,3 +57,14 @@ func cancelTheJobsOfAnEvent(_ *testing.T, i *installation, b *browser) {
 	b.click("Cancel 2 jobs")
 	b.see("Cancelled 2 jobs.")
 }
+
+func followAListenerToItsJobs(t *testing.T, i *installation, b *browser) {
+	i.publish()
+	b.visit(i.url + "/workers")
+	b.see("no known process has its handler")
+	b.click("jobs.mail")
+	b.see("Jobs of event")
+	if n := eval[int](b, `document.querySelectorAll("#messages tbody tr").length`); n != 1 {
+		t.Errorf("the list has %d jobs, want only the one that the event created", n)
+	}
+}

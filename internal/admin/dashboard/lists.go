@@ -86,13 +86,18 @@ func (d *Dashboard) schedules(v *visit) (answer, error) {
 // workersPage is the data for the Workers page.
 type workersPage struct {
 	holdups.Facts
-	AtWork atWork
-	Relay  holdups.Consumer // always the zero Consumer, which stands for the relay in the pause dialog
+	AtWork    atWork
+	Listeners []operator.Listener
+	Relay     holdups.Consumer // always the zero Consumer, which stands for the relay in the pause dialog
 }
 
 func (d *Dashboard) workers(v *visit, f holdups.Facts) (answer, error) {
 	working, err := d.atWork(v.ctx(), mostAtWork)
-	return answer{name: "workers", title: "Workers", data: workersPage{Facts: f, AtWork: working}}, err
+	if err != nil {
+		return answer{}, err
+	}
+	listeners, err := operator.ListListeners(v.ctx(), d.db)
+	return answer{name: "workers", title: "Workers", data: workersPage{Facts: f, AtWork: working, Listeners: listeners}}, err
 }
 
 // list is one page of messages.

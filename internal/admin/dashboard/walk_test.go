@@ -26,6 +26,7 @@ func TestDashboard_InABrowser(t *testing.T) {
 			"tries all messages of a hold-up at once":            tryAllNow,
 			"shows what is at work, and cancels it":              cancelWhatIsAtWork,
 			"finds the jobs of an event, and cancels them":       cancelTheJobsOfAnEvent,
+			"leads from a listener to its jobs":                  followAListenerToItsJobs,
 			"shows times on the visitor's clock":                 onTheVisitorsClock,
 			"lets a reader see and change nothing":               readOnly,
 			"works without JavaScript":                           withoutJavaScript,
