@@ -42,7 +42,7 @@ type Message[T any] struct {
 }
 
 // IdempotencyKey is the same for every attempt at this message by this consumer, even if the handler moves to another
-// queue or the consumer is renamed. Send it along to other services.
+// queue, or a work queue's consumer is renamed. Send it along to other services.
 func (m Message[T]) IdempotencyKey() string { return m.consumer + "/" + m.ID.String() }
 
 // newMessage returns a fresh copy that the handler may modify.

@@ -16,7 +16,8 @@ import (
 )
 
 // Declare applies the rules and schedules of cfg for a process that runs a worker but no relay. If a relay declares cfg.Program, Declare only
-// adds the rules and schedules that this relay lacks, and tightens its weaker rules, and they apply until ctx is done. Otherwise it replaces the program's rules and
+// adds the rules and schedules that this relay lacks, and tightens any rule that is weaker than the one in cfg. These changes last until
+// ctx is done. Otherwise it replaces the program's rules and
 // schedules, as a relay would. It needs the role jetbox_worker, and keeps one connection open unless there is nothing to declare.
 //
 // Declare calls stored once, when the worker can start. It blocks until ctx is done, and retries while Postgres is unavailable. It

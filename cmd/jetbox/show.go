@@ -98,7 +98,7 @@ func (c showCommand) showEvent(ctx context.Context, w console, conn *pgx.Conn) e
 		return err
 	}
 	if event == nil {
-		return fmt.Errorf("no job has the ID %s, or the job is so old that its records have been deleted. No job of an event with this ID is on record either", c.ID)
+		return fmt.Errorf("no job or event has the ID %s, or it is so old that its records have been deleted. An event is recorded only if it has created a job", c.ID)
 	}
 	if !c.JSON {
 		_, _ = fmt.Fprintf(w.stdout, "%s is an event on %s, which created these jobs:\n\n", c.ID, harmless(event.Subject))

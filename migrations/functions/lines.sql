@@ -81,7 +81,7 @@ BEGIN
 END $$;
 
 -- is_keyless_run reports whether a job is a run of a schedule without a key. Only runs have a header Scheduled-At in whole seconds. Such a run
--- waits in its subject's line, but dead letters must not stop its schedule, so none of them blocks it, and its own blocks nothing.
+-- waits in its subject's line. To keep the schedule running, it skips any dead letter ahead of it, and does not block the line if it becomes one itself.
 CREATE OR REPLACE FUNCTION jetbox.is_keyless_run(subject text, key text, headers json) RETURNS boolean LANGUAGE sql STABLE AS $$
 	SELECT CASE WHEN key IS NULL AND headers::text ~ '"Scheduled-At": ?"[0-9T:-]+Z"'
 		THEN EXISTS (SELECT FROM jetbox.repeat r WHERE r.subject = $1 AND r.key IS NULL) ELSE false END

@@ -33,9 +33,9 @@ BEGIN
 	LOCK TABLE jetbox.known_listener IN SHARE ROW EXCLUSIVE MODE;
 END $$;
 
--- possible_renames returns each of a program's listeners that has never existed, together with a stored listener of that program that it
--- may be meant to replace: one of another handler, for overlapping events, that is missing from "listeners". If both got jobs, a renamed
--- handler would run twice for each event.
+-- possible_renames pairs each new entry of "listeners" with a stored listener that it may be replacing. An entry is new if it has never been
+-- stored. The stored listener belongs to the same program, has a different subject, matches some of the same events, and is missing from
+-- "listeners". If both got jobs, a renamed handler would run twice for each event.
 CREATE OR REPLACE FUNCTION jetbox.possible_renames(program text, listeners jsonb)
 RETURNS TABLE (subject text, pattern text, old_subject text, old_pattern text) LANGUAGE sql STABLE AS $$
 	WITH own AS (SELECT * FROM jsonb_to_recordset(listeners) AS l (subject text, pattern text))
@@ -72,9 +72,11 @@ BEGIN
 	PERFORM jetbox.lock_listeners();
 	INSERT INTO jetbox.program (name, from_worker) SELECT program, true
 	WHERE NOT EXISTS (SELECT FROM jetbox.program p WHERE p.name = program) ON CONFLICT DO NOTHING;
-	RETURN QUERY SELECT format('handler %1$s cannot begin to listen to %2$s, because program %3$s already has the listener %4$s for %5$s, which this '
-		'configuration lacks, and a renamed handler would run twice for each event. If the handler was renamed, either keep the subject %4$s, or stop '
-		'the old version and run "jetbox listener remove %4$s". If these are two programs, give each its own consumer name (worker.consumer)',
+	RETURN QUERY SELECT format('handler %1$s cannot begin to listen to %2$s, because it may be %4$s under a new name, and would then run twice for each '
+		'event: program %3$s has the listener %4$s for %5$s, but this configuration does not. If you renamed the handler, keep the subject %4$s, or add a '
+		'handler without listen for it and stop the old version before you start this one. You can also stop the old version and run '
+		'"jetbox listener remove %4$s", but events are then lost until the new listener is stored. If these are two programs, give each its own '
+		'consumer name (worker.consumer)',
 		r.subject, r.pattern, program, r.old_subject, r.old_pattern) FROM jetbox.possible_renames(program, listeners) r;
 	PERFORM jetbox.add_listener(l.subject, l.pattern, program, clock_timestamp()) FROM jsonb_to_recordset(listeners) AS l (subject text, pattern text)
 	WHERE (l.subject, l.pattern) NOT IN (SELECT r.subject, r.pattern FROM jetbox.possible_renames(program, listeners) r);
@@ -163,8 +165,8 @@ BEGIN
 END $$;
 
 -- unstored_listeners returns the subjects that an event reaches in addition to those in jetbox.listener, because the publishing process
--- defines their listeners. "listeners" has all of that process's listeners that match the event. A listener that has ended is left out, and
--- so is every listener if the program has another handler that gets this event, since one of them may be its new name.
+-- defines their listeners. "listeners" has all of that process's listeners that match the event. It omits listeners that have ended. It returns
+-- nothing if the program has a stored listener for this event whose handler is missing from "listeners", because that handler may have been renamed.
 CREATE OR REPLACE FUNCTION jetbox.unstored_listeners(event text, program text, listeners jsonb) RETURNS SETOF text
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN

@@ -39,7 +39,7 @@ BEGIN
 	JOIN (TABLE listed UNION ALL SELECT NULL, r.name, r.subject FROM jetbox.repeat r WHERE NOT r.from_file) other USING (name)
 	WHERE other.subject <> own.subject AND (program, other.name, other.subject) NOT IN (TABLE listed) LIMIT 1;
 	IF FOUND THEN
-		RAISE EXCEPTION 'schedule "%" already enqueues %, and all subjects share the names of schedules: choose another name for the schedule of %, or %',
+		RAISE EXCEPTION 'the schedule name "%" is already used for %, and names must be unique in the database: choose another name for the schedule of %, or %',
 			taken.name, taken.subject, taken.own_subject,
 			coalesce('remove the existing schedule from program ' || taken.owner, format('remove the existing schedule with "jetbox schedule cancel %s"', taken.name))
 			USING ERRCODE = 'JB033';

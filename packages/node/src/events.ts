@@ -23,7 +23,7 @@ export class Listeners {
     const dropped = this.patterns.get(subject)?.find(pattern => !listen.includes(pattern))
     if (dropped) {
       throw new JetboxError(
-        `${label} is declared to listen to ${dropped}, but its handler is not: set listen only in declare()`,
+        `${label}: the handler's option listen omits ${dropped}, which the declaration has: set listen only in declare()`,
       )
     }
     this.patterns.set(subject, listen)
