@@ -280,10 +280,10 @@ func TestApp_RestoresARuleThatAStoppedProgramHasChanged(t *testing.T) {
 		await(t, d.db, fmt.Sprint(limit), `SELECT at_once FROM jetbox.subject`)
 		return stop
 	}
-	program("old", 1)
-	program("renamed", 10)()
+	program("old", 10)
+	program("renamed", 1)()
 	d.send("jobs.a", 1) // an idle leader looks for stopped programs only once per minute
-	await(t, d.db, "1", `SELECT at_once FROM jetbox.subject`)
+	await(t, d.db, "10", `SELECT at_once FROM jetbox.subject`)
 }
 
 func TestSchedule_IsNotBlockedByARunWhoseSubjectAndHandlerWereRemoved(t *testing.T) {

@@ -45,6 +45,26 @@ func TestRule_HasTheStrictestSettingsOfTheRunningProcesses(t *testing.T) {
 	}
 }
 
+func TestRule_KeepsTheOrderOfAWiderRuleInAnotherProcess(t *testing.T) {
+	t.Parallel()
+	wide := outbox.Rule{Pattern: "jobs.a.>", Ordered: true}
+	for want, rules := range map[string][2]outbox.Rule{
+		"t 4 subject": {wide, {Pattern: "jobs.a.x", AtOnce: 4}},
+		"f 4":         {wide, {Pattern: "jobs.a.x", AtOnce: 4, Override: true}},
+		"f 40":        {{Pattern: "jobs.>", AtOnce: 16}, {Pattern: "jobs.a.x", AtOnce: 40}},
+	} {
+		for first := range rules {
+			db := testenv.Database(t)
+			declare(t, db, outbox.RelayConfig{Program: "billing", Subjects: rules[first : first+1]})
+			declare(t, db, outbox.RelayConfig{Program: "search", Subjects: rules[1-first : 2-first]})
+			const sql = `SELECT concat_ws(' ', ordered, at_once, (SELECT max(setting) FROM jetbox.rule_difference)) FROM jetbox.subject WHERE pattern = 'jobs.a.x'`
+			if got := testenv.Value[string](t, db, sql); got != want {
+				t.Errorf("with %v, of which number %d starts first, the narrow rule and its difference are %q, want %q", rules, first, got, want)
+			}
+		}
+	}
+}
+
 func TestRule_IsRelaxedOnlyWhenTheStricterProcessHasStopped(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

@@ -103,7 +103,7 @@ WHERE (excluded.standby_lock IS NULL OR s.standby_lock IS NOT NULL)
 const editedSQL = `
 SELECT s.pattern, s.version >= @first_xid AND p.rules -> s.pattern IS NOT DISTINCT FROM @rules::jsonb -> s.pattern AS kept
 FROM jetbox.subject s JOIN jetbox.program p ON p.name = @name,
-	jetbox.strictest_rule(jsonb_populate_record(NULL::jetbox.subject, p.rules -> s.pattern || jsonb_build_object('pattern', s.pattern))) r
+	jetbox.strictest_rule(jsonb_populate_record(NULL::jetbox.subject, (p.rules -> s.pattern) || jsonb_build_object('pattern', s.pattern))) r
 WHERE s.from_file AND p.rules ? s.pattern AND NOT EXISTS (SELECT FROM jetbox.program o WHERE o.name <> @name AND o.rules ? s.pattern)
 	AND (s.ordered, s.skip_dead, s.fair, s.at_once, s.at_once_per_key, s.per_second, s.per_second_per_key, s.burst)
 		IS DISTINCT FROM (r.ordered, r.skip_dead, r.fair, r.at_once, r.at_once_per_key, r.per_second, r.per_second_per_key, r.burst)`
