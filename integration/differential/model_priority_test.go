@@ -105,10 +105,11 @@ func urgency(h *history, j *job, r rule) int {
 }
 
 // stuckProblems leaves out the reports about priorities without a limit, which say nothing about stuck jobs, if any job has had a priority.
-// It also leaves out the reports about listeners that really have no handler.
+// It also leaves out the reports about listeners that really have no handler, and those about overlapping listeners after a service's deployment.
 func stuckProblems(h *history, l look) []problem {
 	prioritized := slices.ContainsFunc(h.jobs, func(j *job) bool { return j.priority() != 0 })
 	return where(l.status.Problems, func(p problem) bool {
-		return (p.Check != "priority_ignored" || !prioritized) && (p.Check != "listener_without_handler" || !lacksHandler(h, l, p.Subject))
+		return (p.Check != "priority_ignored" || !prioritized) && (p.Check != "listener_without_handler" || !lacksHandler(h, l, p.Subject)) &&
+			(p.Check != "listeners_overlap" || len(h.serviceSteps) == 0)
 	})
 }

@@ -325,6 +325,11 @@ var incidents = map[string]struct {
 	"a listener has no handler": {func(l *lab) {
 		l.exec(`SELECT jetbox.store_listeners('worker', '[{"subject": "jobs.mail", "pattern": "orders.>"}]')`)
 	}, holdups.ListenerWithoutHandler, []string{"the listener jobs.mail", "orders.>", "jetbox listener remove jobs.mail"}},
+	"a rollback has brought back a listener's old name": {func(l *lab) {
+		l.exec(`INSERT INTO jetbox.listener (subject, pattern, program) VALUES ('jobs.old', 'orders.>', 'app'), ('jobs.new', 'orders.>', 'app');
+			INSERT INTO jetbox.worker_handlers (worker, consumer, subjects, fallback, known, listeners)
+			VALUES (gen_random_uuid(), 'app', '', false, '{jobs.old, jobs.new}', '[{"subject": "jobs.new", "pattern": "orders.>"}]')`)
+	}, holdups.ListenersOverlap, []string{"jobs.new and jobs.old", "twice for each event"}},
 	"two processes declare different rules": {func(l *lab) {
 		l.exec(`SELECT jetbox.merge_rules('{"jobs.a": {"ordered": true, "at_once": 8}}', '1h'), jetbox.merge_rules('{"jobs.a": {"ordered": true}}', '1h')`)
 	}, holdups.RulesDiffer, []string{"different rules for jobs.a", "Depending on the process, at_once is 8 or not set."}},
