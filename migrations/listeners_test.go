@@ -136,11 +136,13 @@ var listenerScripts = map[string]string{
 	"a rolling deployment renames it": `start app-1 mail=orders.>; start app-2 new=orders.placed ! keep the subject jobs.mail; start app-2 new=orders.placed mail ! worker.consumer
 		stop app-1; start app-2 new=orders.placed ! jetbox listener remove jobs.mail; publish orders.placed -> mail
 		start app-2 new=orders.placed mail; publish orders.placed -> new`,
-	"a rename is rolled back":     `start app-1 mail=orders.>; stop app-1; remove mail; start app-2 new=orders.>; start app-1 mail=orders.>; publish orders.placed -> mail new`,
-	"a second listener is added":  `start app-1 mail=orders.placed; start app-2 mail=orders.> search=orders.placed; publish orders.placed -> mail search`,
-	"some events move to another": `start app-1 mail=orders.>; start app-2 mail=orders.placed refund=orders.cancelled ! run twice`,
-	"a second program listens":    `start app mail=orders.>; start shop search=orders.>; publish orders.placed -> mail search`,
+	"a rename is rolled back":            `start app-1 mail=orders.>; stop app-1; remove mail; start app-2 new=orders.>; start app-1 mail=orders.>; publish orders.placed -> mail new`,
+	"a second listener is added":         `start app-1 mail=orders.placed; start app-2 mail=orders.> search=orders.placed; publish orders.placed -> mail search`,
+	"some events move to another":        `start app-1 mail=orders.>; start app-2 mail=orders.placed refund=orders.cancelled ! remove jobs.mail --pattern 'orders.>'`,
+	"one widens, and another is removed": `start app-1 mail=orders.placed search=orders.placed; start app-2 mail=orders.> search; publish orders.placed -> mail search`,
+	"a second program listens":           `start app mail=orders.>; start shop search=orders.>; publish orders.placed -> mail search`,
 
+	"the event has a stored listener's subject": `migrate app mail=orders.>; publish jobs.mail ! use enqueue`,
 	"the event has a handler's subject": `start app-1 pay; publish jobs.pay ! use enqueue; publish jobs.other; start app-2 pay audit=jobs.*; publish jobs.pay -> audit
 		stop app-2; remove audit; publish jobs.pay`,
 }

@@ -36,10 +36,12 @@ BEGIN
 END $$;
 
 -- insert_event enqueues a job for each handler that listens to the subject, and the event itself if a stream keeps it. It returns their IDs, or
--- NULL if there are none. The packages for Node and Python also pass their program and its listeners: see unstored_listeners.
+-- NULL if there are none. The packages for Node and Python also pass their program and its listeners (see unstored_listeners), and whether
+-- one of their handlers has the event's subject.
 CREATE OR REPLACE FUNCTION jetbox.insert_event(
 	subject text, payload json, key text, headers json, message_id uuid,
-	payload_bytes bytea DEFAULT NULL, content_type text DEFAULT NULL, came_from uuid DEFAULT NULL, program text DEFAULT NULL, listeners jsonb DEFAULT NULL
+	payload_bytes bytea DEFAULT NULL, content_type text DEFAULT NULL, came_from uuid DEFAULT NULL,
+	program text DEFAULT NULL, listeners jsonb DEFAULT NULL, is_handler boolean DEFAULT false
 ) RETURNS uuid[] LANGUAGE plpgsql AS $$
 DECLARE
 	event CONSTANT uuid := coalesce(nullif(message_id, '00000000-0000-0000-0000-000000000000'), jetbox.uuidv7());
@@ -64,7 +66,7 @@ BEGIN
 	)
 	SELECT array_agg(job.message_id) INTO ids FROM job;
 	IF ids IS NULL THEN
-		PERFORM jetbox.refuse('event_subject_is_not_a_handlers_subject') WHERE jetbox.is_job_subject(subject);
+		PERFORM jetbox.refuse('subject_of_a_handler_needs_enqueue_instead_of_publish') WHERE jetbox.is_job_subject(subject, is_handler);
 	ELSIF event = message_id THEN
 		PERFORM jetbox.admit_ids(ids) WHERE jetbox.id_day(event) NOT IN ('-infinity', (now() AT TIME ZONE 'UTC')::date);
 	END IF;

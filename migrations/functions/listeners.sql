@@ -35,7 +35,7 @@ END $$;
 
 -- possible_renames pairs each new entry of "listeners" with a stored listener that it may be replacing. An entry is new if it has never been
 -- stored. The stored listener belongs to the same program, has a different subject, matches some of the same events, and is missing from
--- "listeners". If both got jobs, a renamed handler would run twice for each event.
+-- "listeners". If both got jobs, a renamed handler would run twice for each event. It does not count if the new entry's handler already gets its events.
 CREATE OR REPLACE FUNCTION jetbox.possible_renames(program text, listeners jsonb)
 RETURNS TABLE (subject text, pattern text, old_subject text, old_pattern text) LANGUAGE sql STABLE AS $$
 	WITH own AS (SELECT * FROM jsonb_to_recordset(listeners) AS l (subject text, pattern text))
@@ -43,7 +43,8 @@ RETURNS TABLE (subject text, pattern text, old_subject text, old_pattern text) L
 	WHERE old.program = $1 AND old.subject <> new.subject AND CASE
 		WHEN (new.subject, new.pattern) IN (SELECT k.subject, k.pattern FROM jetbox.known_listener k) THEN false
 		ELSE jetbox.share_subjects(ARRAY[new.pattern], ARRAY[old.pattern])
-			AND NOT jetbox.matches(replace(old.pattern, '>', '>.>'), ARRAY (SELECT o.pattern FROM own o WHERE o.subject = old.subject)) END
+			AND NOT jetbox.matches(replace(old.pattern, '>', '>.>'), ARRAY (SELECT o.pattern FROM own o WHERE o.subject = old.subject
+				UNION ALL SELECT l.pattern FROM jetbox.listener l WHERE l.subject = new.subject)) END
 	ORDER BY 1, 2, 3, 4
 $$;
 
@@ -75,9 +76,11 @@ BEGIN
 	RETURN QUERY SELECT format('handler %1$s cannot begin to listen to %2$s, because it may be %4$s under a new name, and would then run twice for each '
 		'event: program %3$s has the listener %4$s for %5$s, but this configuration does not. If you renamed the handler, keep the subject %4$s, or add a '
 		'handler without listen for it and stop the old version before you start this one. You can also stop the old version and run '
-		'"jetbox listener remove %4$s", but events are then lost until the new listener is stored. If these are two programs, give each its own '
+		'"jetbox listener remove %4$s%6$s", but events are then lost until the new listener is stored. If these are two programs, give each its own '
 		'consumer name (worker.consumer)',
-		r.subject, r.pattern, program, r.old_subject, r.old_pattern) FROM jetbox.possible_renames(program, listeners) r;
+		r.subject, r.pattern, program, r.old_subject, r.old_pattern,
+		CASE WHEN listeners @> jsonb_build_array(jsonb_build_object('subject', r.old_subject)) THEN format(' --pattern %L', r.old_pattern) END)
+	FROM jetbox.possible_renames(program, listeners) r;
 	PERFORM jetbox.add_listener(l.subject, l.pattern, program, clock_timestamp()) FROM jsonb_to_recordset(listeners) AS l (subject text, pattern text)
 	WHERE (l.subject, l.pattern) NOT IN (SELECT r.subject, r.pattern FROM jetbox.possible_renames(program, listeners) r);
 END $$;
@@ -175,11 +178,12 @@ BEGIN
 		ELSE NOT EXISTS (SELECT FROM jetbox.listener l WHERE l.program = $2 AND l.subject NOT IN (SELECT subject FROM own) AND jetbox.matches(event, ARRAY[l.pattern])) END;
 END $$;
 
--- is_job_subject reports whether a declared handler has exactly this subject, and no listener has ever matched it.
-CREATE OR REPLACE FUNCTION jetbox.is_job_subject(subject text) RETURNS boolean
+-- is_job_subject reports whether a handler has exactly this subject, and no listener has ever matched it. is_handler is true if the caller
+-- has such a handler itself.
+CREATE OR REPLACE FUNCTION jetbox.is_job_subject(subject text, is_handler boolean) RETURNS boolean
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
-	IF NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE $1 = ANY (d.known)) THEN
+	IF NOT is_handler AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE $1 = ANY (d.known) UNION ALL SELECT FROM jetbox.listener l WHERE l.subject = $1) THEN
 		RETURN false;
 	END IF;
 	RETURN NOT jetbox.matches($1, ARRAY (SELECT k.pattern FROM jetbox.known_listener k));

@@ -5,6 +5,8 @@ import { JetboxError } from './outcomes.js'
 export class Listeners {
   /** The name under which the worker stores its listeners. */
   readonly program: string
+  /** The subjects of all jobs, including those that do not listen. */
+  readonly subjects = new Set<string>()
   private readonly patterns = new Map<string, readonly string[]>()
 
   constructor(config: Config | undefined) {
@@ -14,6 +16,7 @@ export class Listeners {
 
   /** Records the option `listen` of a job's declaration or of its handler. */
   set(subject: string, listen: unknown): void {
+    this.subjects.add(subject)
     if (listen == null) return
     const label = `job ${subject.replace(/^jobs\./, '')}`
     if (!Array.isArray(listen) || listen.some(pattern => typeof pattern !== 'string')) {

@@ -48,7 +48,7 @@ const everySQL = `SELECT FROM jetbox.every(${commonArguments},
   name => $5::text, cron => $6::text, time_zone => $7::text, overlap => $8::text)`
 
 const publishSQL = `SELECT array_to_string(jetbox.insert_event(${commonArguments},
-  message_id => $5::text::uuid, program => $6::text, listeners => $7::text::jsonb), ',') AS ids`
+  message_id => $5::text::uuid, program => $6::text, listeners => $7::text::jsonb, is_handler => $8::text::boolean), ',') AS ids`
 
 const slowSeconds = 5
 
@@ -103,7 +103,7 @@ export class Producer<Db> {
   async publish(tx: Db, subject: string, payload: unknown, options: PublishOptions): Promise<string[]> {
     checkOptions(`event ${subject}`, options, ['id', ...afterOptions])
     return this.send([{ kind: { name: subject, subject, options: {} }, payload, options }], encoded => {
-      const own = [this.listeners.program, this.listeners.matching(subject)]
+      const own = [this.listeners.program, this.listeners.matching(subject), `${this.listeners.subjects.has(subject)}`]
       return this.run(tx, publishSQL, [...encoded.flatMap(commonParams), options.id ?? null, ...own]).then(idsOf)
     })
   }

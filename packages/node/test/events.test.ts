@@ -118,6 +118,7 @@ test('each library publishes to its own listeners, and names enqueue for the sub
       await rolledBack(db, async tx => assert.equal((await jobs.publish(tx, 'pages.viewed', {})).length, 1))
       assert.deepEqual(await jobs.publish(root, 'pages.closed', {}), [])
       await assert.rejects(jobs.publish(root, direct.subject, {}), /use enqueue instead of publish/)
+      await assert.rejects(jobs.publish(root, jobs.declare('unstarted').subject, {}), /use enqueue instead of publish/)
     })
   }
 })

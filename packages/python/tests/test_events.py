@@ -96,9 +96,13 @@ class ListenerTests(DatabaseTest):
 
     def test_an_event_on_the_subject_of_a_handler_is_an_error_that_names_enqueue(self) -> None:
         jobs: Jetbox[Any] = Jetbox(self.db)
+        jobs.job("events.unstarted")(describe)
+        with self.assertRaisesRegex(psycopg.IntegrityError, "use enqueue instead of publish$"):
+            jobs.publish(self.tx, "jobs.events.unstarted", {})
+        self.tx.rollback()
         first = jobs.job("events.direct")(describe).enqueue(self.tx, 1)
         self.tx.commit()
         with self.db.pool, working(jobs):
             jobs.wait_for(first, timeout=60)  # the worker has started
             with self.assertRaisesRegex(psycopg.IntegrityError, "use enqueue instead of publish$"):
-                jobs.publish(self.tx, "jobs.events.direct", {})
+                Jetbox(self.db).publish(self.tx, "jobs.events.direct", {})

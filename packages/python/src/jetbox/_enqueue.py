@@ -27,8 +27,8 @@ _JOB = "%s::text, %s::text::json, key => %s::text, headers => %s::text::json"
 # The subquery sees the schedule as it was before the statement.
 _EVERY = f"SELECT '' FROM jetbox.every(%s::text, %s::text, {_JOB}, time_zone => %s::text, overlap => %s::text)"
 _PUBLISH = (
-    f"SELECT unnest(jetbox.insert_event({_JOB}, "
-    "message_id => %s::text::uuid, program => %s::text, listeners => %s::text::jsonb))::text"
+    f"SELECT unnest(jetbox.insert_event({_JOB}, message_id => %s::text::uuid, "
+    "program => %s::text, listeners => %s::text::jsonb, is_handler => %s::text::boolean))::text"
 )
 _TRACE_HEADERS = ("traceparent", "tracestate", "sentry-trace")
 
@@ -213,7 +213,8 @@ class Producer:
                 raise JetboxError(f"the event {event.name} cannot have {special[0]}: remove it")
             _, payload, key, headers = _params(event)
             params = event.name, payload, key, headers if event.headers else None, _text(event.id)
-            return await sql(_PUBLISH, *params, listeners.program, listeners.matching(event.name))
+            own = listeners.program, listeners.matching(event.name), str(event.name in listeners.subjects)
+            return await sql(_PUBLISH, *params, *own)
 
     async def every(
         self, sql: SQL, name: str, cron: str, job: NewJob, time_zone: str | ZoneInfo, overlap: Overlap

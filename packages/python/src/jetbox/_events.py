@@ -16,12 +16,15 @@ class Listeners:
         worker = config.get("worker", {})
         self.program = str(worker.get("consumer") or "worker")
         """The name under which the worker stores its listeners."""
+        self.subjects: set[str] = set()
+        """The subjects of all handlers, including those that do not listen."""
         self._entries: list[tuple[str, dict[str, str]]] = []  # each listener, after its pattern's literal prefix
         for handler in worker.get("handlers", ()):
             self.add(str(handler.get("subject")), handler.get("listen"))
 
     def add(self, subject: str, listen: object) -> None:
         """Record the option listen of a handler."""
+        self.subjects.add(subject)
         if listen is None:
             return
         if not isinstance(listen, list | tuple) or not all(isinstance(pattern, str) for pattern in listen):
