@@ -46,6 +46,7 @@ CREATE OR REPLACE FUNCTION jetbox.insert_event(
 DECLARE
 	event CONSTANT uuid := coalesce(nullif(message_id, '00000000-0000-0000-0000-000000000000'), jetbox.uuidv7());
 	job_headers json := '{"Event-Id":"' || event || '","Event-Subject":' || to_json(subject) || '}';
+	unstored text[];
 	ids uuid[];
 BEGIN
 	IF (subject ~ '^[A-Za-z0-9-][A-Za-z0-9_-]*([.][A-Za-z0-9_-]+){0,15}$') IS NOT TRUE THEN -- the outbox only sees the handlers' subjects
@@ -55,18 +56,23 @@ BEGIN
 	ELSIF headers IS NOT NULL THEN
 		job_headers := coalesce(nullif(nullif(headers::jsonb, '[]'), 'null'), '{}') || job_headers::jsonb;
 	END IF;
+	IF listeners IS NOT NULL THEN
+		unstored := ARRAY (SELECT jetbox.unstored_listeners(subject, program, listeners));
+	END IF;
 	WITH job AS (
 		INSERT INTO jetbox.outbox AS o (message_id, subject, key, headers, payload, payload_bytes, content_type, came_from)
 		SELECT coalesce(jetbox.event_job_id(event, insert_event.subject, r.subject), event), coalesce(r.subject, insert_event.subject), insert_event.key,
 			CASE WHEN r.subject IS NULL THEN insert_event.headers ELSE job_headers END, insert_event.payload, insert_event.payload_bytes, insert_event.content_type,
 			coalesce(insert_event.came_from, nullif(current_setting('jetbox.message', true), '')::uuid)
 		FROM (SELECT r.subject FROM jetbox.event_route r WHERE CASE WHEN starts_with(insert_event.subject, r.prefix) THEN insert_event.subject ~ r.expression END
-			UNION SELECT jetbox.unstored_listeners(insert_event.subject, program, listeners) WHERE listeners IS NOT NULL ORDER BY 1) r
+			UNION SELECT unnest(unstored) ORDER BY 1) r
 		RETURNING o.message_id
 	)
 	SELECT array_agg(job.message_id) INTO ids FROM job;
 	IF ids IS NULL THEN
-		PERFORM jetbox.refuse('subject_of_a_handler_needs_enqueue_instead_of_publish') WHERE jetbox.is_job_subject(subject, is_handler);
+		IF is_handler OR EXISTS (SELECT FROM jetbox.handler_subjects h WHERE insert_event.subject = ANY (h.subjects)) THEN
+			PERFORM jetbox.refuse('subject_of_a_handler_needs_enqueue_instead_of_publish') WHERE NOT jetbox.has_had_listener(subject);
+		END IF;
 	ELSIF event = message_id THEN
 		PERFORM jetbox.admit_ids(ids) WHERE jetbox.id_day(event) NOT IN ('-infinity', (now() AT TIME ZONE 'UTC')::date);
 	END IF;

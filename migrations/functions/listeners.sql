@@ -178,13 +178,12 @@ BEGIN
 		ELSE NOT EXISTS (SELECT FROM jetbox.listener l WHERE l.program = $2 AND l.subject NOT IN (SELECT subject FROM own) AND jetbox.matches(event, ARRAY[l.pattern])) END;
 END $$;
 
--- is_job_subject reports whether a handler has exactly this subject, and no listener has ever matched it. is_handler is true if the caller
--- has such a handler itself.
-CREATE OR REPLACE FUNCTION jetbox.is_job_subject(subject text, is_handler boolean) RETURNS boolean
-LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off SET plan_cache_mode = force_generic_plan AS $$
-BEGIN
-	IF NOT is_handler AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE $1 = ANY (d.known) UNION ALL SELECT FROM jetbox.listener l WHERE l.subject = $1) THEN
-		RETURN false;
-	END IF;
-	RETURN NOT jetbox.matches($1, ARRAY (SELECT k.pattern FROM jetbox.known_listener k));
-END $$;
+-- handler_subjects lists the subjects of the declared handlers and of the stored listeners, for publishers.
+CREATE OR REPLACE VIEW jetbox.handler_subjects AS
+SELECT d.known AS subjects FROM jetbox.worker_handlers d UNION ALL SELECT ARRAY[l.subject] FROM jetbox.listener l;
+
+-- has_had_listener reports whether any listener has ever matched an event's subject.
+CREATE OR REPLACE FUNCTION jetbox.has_had_listener(event text) RETURNS boolean
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+	SELECT jetbox.matches(event, ARRAY (SELECT k.pattern FROM jetbox.known_listener k))
+$$;
