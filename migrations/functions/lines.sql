@@ -91,13 +91,14 @@ $$;
 -- just ahead of that letter.
 CREATE OR REPLACE FUNCTION jetbox.pass_keyless_letters(wanted text, entries tid[]) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-	letter record;
+	keyless text COLLATE "C";
+	first record;
 BEGIN
-	FOR letter IN SELECT d.id, d.line, d.subject FROM jetbox.waiting d WHERE d.pattern = wanted AND d.line >= ' ' AND d.line < '!' AND d.due_at = 'infinity' LOOP
-		CONTINUE WHEN NOT EXISTS (SELECT FROM jetbox.waiting_line l WHERE l.ctid = ANY (entries) AND l.line = letter.line)
-			OR NOT EXISTS (SELECT FROM jetbox.repeat r WHERE r.subject = letter.subject AND r.key IS NULL) -- this avoids searching the line
-			OR EXISTS (SELECT FROM jetbox.live_waiting w WHERE w.pattern = wanted AND w.line = letter.line AND w.id < letter.id);
-		UPDATE jetbox.waiting run SET id = letter.id - 1 WHERE run.message_id = (SELECT w.message_id FROM jetbox.live_waiting w
-			WHERE w.pattern = wanted AND w.line = letter.line AND jetbox.is_keyless_run(w.subject, w.key, w.headers) ORDER BY w.id LIMIT 1);
+	FOR keyless IN SELECT DISTINCT l.line FROM jetbox.waiting_line l WHERE l.ctid = ANY (entries) AND starts_with(l.line, ' ') LOOP
+		CONTINUE WHEN NOT EXISTS (SELECT FROM jetbox.repeat r WHERE r.subject = substr(keyless, 2) COLLATE "default" AND r.key IS NULL);
+		SELECT w.id, w.due_at INTO first FROM jetbox.live_waiting w WHERE w.pattern = wanted AND w.line = keyless ORDER BY w.id LIMIT 1;
+		CONTINUE WHEN first.due_at IS DISTINCT FROM 'infinity';
+		UPDATE jetbox.waiting run SET id = first.id - 1 WHERE run.message_id = (SELECT w.message_id FROM jetbox.live_waiting w
+			WHERE w.pattern = wanted AND w.line = keyless AND jetbox.is_keyless_run(w.subject, w.key, w.headers) ORDER BY w.id LIMIT 1);
 	END LOOP;
 END $$;

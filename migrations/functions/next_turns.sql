@@ -112,7 +112,7 @@ BEGIN
 			RETURN; -- another transaction is changing this rule
 		END IF;
 	END IF;
-	IF s.ordered AND NOT s.skip_dead THEN
+	IF s.ordered AND NOT s.skip_dead AND EXISTS (SELECT FROM jetbox.repeat r WHERE r.key IS NULL) THEN
 		PERFORM jetbox.pass_keyless_letters(wanted, next.entries);
 	END IF;
 	offers := most;
