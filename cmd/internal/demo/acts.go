@@ -93,24 +93,36 @@ func (s *stage) flow(ctx context.Context) error {
 	return nil
 }
 
+// untilCaught calls prepare and then attempt, and repeats both while attempt returns wait.ErrLate. It gives up when the
+// attempts together have taken longer than patience. The time in prepare does not count, because it depends on the backlog.
+func untilCaught(prepare func() error, attempt func() error) error {
+	for left := patience; left > 0; {
+		if err := prepare(); err != nil {
+			return err
+		}
+		began := time.Now()
+		if err := attempt(); !errors.Is(err, wait.ErrLate) {
+			return err
+		}
+		left -= time.Since(began)
+	}
+	return wait.ErrLate
+}
+
 // catch holds back what j sends until attempt finds n messages between two steps, and kills it. What it would have sent
 // is lost with it. If an attempt misses, j goes on.
 func (s *stage) catch(ctx context.Context, j *job, between string, attempt func() (n int64, err error)) (n int64, err error) {
 	defer j.link.Release(proxy.ToServer)
-	err = wait.Until(ctx, patience, func() (bool, error) {
-		if err := s.flow(ctx); err != nil {
-			return false, err
-		}
+	err = untilCaught(func() error {
+		j.link.Release(proxy.ToServer)
+		return s.flow(ctx)
+	}, func() (err error) {
 		j.link.Hold(proxy.ToServer)
 		if !wait.Sleep(ctx, 100*time.Millisecond) { // for what has passed to arrive
-			return false, context.Cause(ctx)
+			return context.Cause(ctx)
 		}
 		n, err = attempt()
-		if errors.Is(err, wait.ErrLate) {
-			j.link.Release(proxy.ToServer)
-			return false, nil
-		}
-		return err == nil, err
+		return err
 	})
 	if err != nil {
 		return 0, fmt.Errorf("catch %s with jobs %s: %w", j.Name, between, err)
