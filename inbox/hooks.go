@@ -61,7 +61,7 @@ func (c WorkerConfig) reportRelayLetters(ctx context.Context, db database.DB) {
 			}
 		}
 		for _, l := range letters {
-			m := Message[[]byte]{ID: l.MessageID, Subject: l.Subject, Key: l.Key, Headers: l.Headers, ContentType: l.ContentType, Payload: l.Payload, consumer: l.Consumer}
+			m := Message[[]byte]{ID: l.MessageID, Subject: l.Subject, Key: l.Key, Headers: l.Headers, ContentType: l.ContentType, Payload: l.Payload, keyPrefix: l.Consumer}
 			c.callHook(ctx, "OnDeadLetter", c.OnDeadLetter, Failure{Message: m, Err: errors.New(l.Reason), Dead: true})
 		}
 	}

@@ -38,12 +38,12 @@ type Message[T any] struct {
 	// Priority is from -100 to 100, and zero if the job has none.
 	Priority int
 
-	consumer string
+	keyPrefix string
 }
 
 // IdempotencyKey is the same for every attempt at this message by this consumer, even if the handler moves to another
 // queue, or a work queue's consumer is renamed. Send it along to other services.
-func (m Message[T]) IdempotencyKey() string { return m.consumer + "/" + m.ID.String() }
+func (m Message[T]) IdempotencyKey() string { return m.keyPrefix + "/" + m.ID.String() }
 
 // newMessage returns a fresh copy that the handler may modify.
 func newMessage[T any](d *delivery.Delivery) (Message[T], error) {
@@ -52,7 +52,7 @@ func newMessage[T any](d *delivery.Delivery) (Message[T], error) {
 	return Message[T]{
 		ID: d.Env.ID, Subject: d.Subject(), Key: d.Env.Key, Headers: wire.WithoutOptions(d.Env.Headers),
 		ContentType: p.ContentType, Payload: payload,
-		Attempt: d.Attempt, Cursor: d.Cursor, StoredAt: d.Meta.Timestamp, EnqueuedAt: d.DueAt(), ExpiresAt: d.ExpiresAt(), consumer: d.KeyPrefix(),
+		Attempt: d.Attempt, Cursor: d.Cursor, StoredAt: d.Meta.Timestamp, EnqueuedAt: d.DueAt(), ExpiresAt: d.ExpiresAt(), keyPrefix: d.KeyPrefix(),
 		Priority: d.Priority(),
 	}, err
 }
