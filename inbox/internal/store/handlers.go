@@ -2,6 +2,7 @@ package store
 
 import (
 	"context"
+	"database/sql/driver"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -39,6 +40,12 @@ type Declaration struct {
 	Streamless bool       `json:"streamless,omitempty"` // the stream does not exist yet, so there is no consumer to register
 }
 
+// Value implements [driver.Valuer]. It encodes d as JSON text.
+func (d *Declaration) Value() (driver.Value, error) {
+	text, err := json.Marshal(d)
+	return string(text), err
+}
+
 // Listener is a handler's subject, and one pattern of the events that it listens to.
 type Listener struct {
 	Subject string `json:"subject"`
@@ -59,13 +66,9 @@ const registerSQL = `SELECT started_at, prefixes FROM jetbox.register_worker($1:
 // Register records that a worker is starting, and stores its listeners. It must be called before Declare. It returns the prefixes of the
 // idempotency keys by the handlers' subjects, unless the worker has no configuration. If dryRun is true, it stores nothing.
 func (d *Declaration) Register(ctx context.Context, db database.DB, dryRun bool) (prefixes map[string]string, err error) {
-	text, err := json.Marshal(d)
-	if err != nil {
-		return nil, fmt.Errorf("encode the worker's declaration: %w", err)
-	}
 	errUndo := errors.New("dry run")
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
-		if err := tx.QueryRow(ctx, registerSQL, string(text)).Scan(&d.StartedAt, &prefixes); err != nil || !dryRun {
+		if err := tx.QueryRow(ctx, registerSQL, d).Scan(&d.StartedAt, &prefixes); err != nil || !dryRun {
 			return err
 		}
 		return errUndo
@@ -86,12 +89,8 @@ UNION ALL SELECT '', '', '{}', jetbox.abandoned_subjects($1), '{}', '0', true, '
 
 // Declare stores or renews d, registers its consumer, and returns the declarations of all workers of its stream.
 func (d *Declaration) Declare(ctx context.Context, db database.DB) (all broker.Declared, err error) {
-	text, err := json.Marshal(d)
-	if err != nil {
-		return all, fmt.Errorf("encode the worker's declaration: %w", err)
-	}
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
-		if err := tx.QueryRow(ctx, declareSQL, string(text), d.Stream).Scan(&d.Since, &all.Contested, &all.WorkQueue, &all.Overdue); err != nil {
+		if err := tx.QueryRow(ctx, declareSQL, d, d.Stream).Scan(&d.Since, &all.Contested, &all.WorkQueue, &all.Overdue); err != nil {
 			return fmt.Errorf("declare the worker's handlers: %w", err)
 		}
 		all.All, err = database.Collect[layout.Declaration](ctx, tx, "read the other workers' handlers", declarationsSQL, d.Stream)
