@@ -63,6 +63,7 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = of
 DECLARE
 	valid CONSTANT text := '^[A-Za-z0-9-][A-Za-z0-9_-]*([.][A-Za-z0-9_-]+){0,15}$';
 	invalid record;
+	entry record;
 BEGIN
 	SELECT * INTO invalid FROM jsonb_to_recordset(listeners) AS l (subject text, pattern text)
 	WHERE (l.subject ~ valid AND octet_length(l.subject) <= 200 AND regexp_replace(l.pattern, '(?<![^.])([*](?![^.])|>$)', 'x', 'g') ~ valid) IS NOT TRUE;
@@ -73,16 +74,21 @@ BEGIN
 	PERFORM jetbox.lock_listeners();
 	INSERT INTO jetbox.program (name, from_worker) SELECT program, true
 	WHERE NOT EXISTS (SELECT FROM jetbox.program p WHERE p.name = program) ON CONFLICT DO NOTHING;
-	RETURN QUERY SELECT format('handler %1$s cannot begin to listen to %2$s, because it may be %4$s under a new name, and would then run twice for each '
-		'event: program %3$s has the listener %4$s for %5$s, but this configuration does not. If you renamed the handler, keep the subject %4$s, or add a '
-		'handler without listen for it and stop the old version before you start this one. You can also stop the old version and run '
-		'"jetbox listener remove %4$s%6$s", but events are then lost until the new listener is stored. If these are two programs, give each its own '
-		'consumer name (worker.consumer)',
-		r.subject, r.pattern, program, r.old_subject, r.old_pattern,
-		CASE WHEN listeners @> jsonb_build_array(jsonb_build_object('subject', r.old_subject)) THEN format(' --pattern %L', r.old_pattern) END)
-	FROM jetbox.possible_renames(program, listeners) r;
-	PERFORM jetbox.add_listener(l.subject, l.pattern, program, clock_timestamp()) FROM jsonb_to_recordset(listeners) AS l (subject text, pattern text)
-	WHERE (l.subject, l.pattern) NOT IN (SELECT r.subject, r.pattern FROM jetbox.possible_renames(program, listeners) r);
+	FOR entry IN SELECT DISTINCT * FROM jsonb_to_recordset(listeners) AS l (subject text, pattern text)
+		LEFT JOIN jetbox.possible_renames(program, listeners) r USING (subject, pattern) ORDER BY subject, pattern
+	LOOP
+		IF entry.old_subject IS NULL THEN
+			PERFORM jetbox.add_listener(entry.subject, entry.pattern, program, clock_timestamp());
+			CONTINUE;
+		END IF;
+		RETURN NEXT format('handler %1$s cannot begin to listen to %2$s, because it may be %4$s under a new name, and would then run twice for each '
+			'event: program %3$s has the listener %4$s for %5$s, but this configuration does not. If you renamed the handler, keep the subject %4$s, or add a '
+			'handler without listen for it and stop the old version before you start this one. You can also stop the old version and run '
+			'"jetbox listener remove %4$s%6$s", but events are then lost until the new listener is stored. If these are two programs, give each its own '
+			'consumer name (worker.consumer)',
+			entry.subject, entry.pattern, program, entry.old_subject, entry.old_pattern,
+			CASE WHEN listeners @> jsonb_build_array(jsonb_build_object('subject', entry.old_subject)) THEN format(' --pattern %L', entry.old_pattern) END);
+	END LOOP;
 END $$;
 
 -- dropped_listeners returns the listeners that no running process declares, and whose handler is in a process that has started since they were
