@@ -233,7 +233,7 @@ func listenerHistory(text string) *history {
 func TestRules_KnowWhenAListenerExists(t *testing.T) {
 	t.Parallel()
 	const (
-		lost, doubled, outlived = "an event is lost", "an event has two effects in one module", "an event reaches a listener that should not exist"
+		lost, duplicated, outlived = "an event is lost", "an event has two effects in one module", "an event reaches a listener that should not exist"
 
 		running = "start-service listens=a; "
 		stopped = running + "stop-service process=a; "
@@ -247,9 +247,9 @@ func TestRules_KnowWhenAListenerExists(t *testing.T) {
 		running + dropped + "publish":                                 lost,
 		renamed + "publish early=true":                                lost,
 		"start-service handles=a; " + stopped + "publish":             lost,
-		running + "publish heard-by=a,a":                              doubled,
-		renamed + "publish early=true heard-by=a,a-2":                 doubled,
-		running + "start-service listens=a-2; publish heard-by=a,a-2": doubled,
+		running + "publish heard-by=a,a":                              duplicated,
+		renamed + "publish early=true heard-by=a,a-2":                 duplicated,
+		running + "start-service listens=a-2; publish heard-by=a,a-2": duplicated,
 		stopped + "start-service handles=a; publish heard-by=a":       outlived,
 		stopped + "remove-listener handler=a; publish heard-by=a":     outlived,
 		killed + "retire; publish heard-by=a":                         outlived,
