@@ -9,7 +9,7 @@ import (
 
 func TestUpgrade_KeepsListenersUntilTheyAreRemoved(t *testing.T) {
 	t.Parallel()
-	last, next := labsOfTwoVersions(t, "c0095a0") // the first release with listeners
+	last, next := labsOfTwoVersions(t, "c0095a0") // this release stores listeners in schema 361
 	broker := testenv.OwnNATS(t).URL()
 	deploy := func(l *lab, name, consumer, listen string) (stop func()) {
 		l.write(fmt.Sprintf("worker: {consumer: %s, handlers: [{subject: jobs.%[1]s, listen: [%s], exec: [cat]}]}", consumer, listen))

@@ -93,10 +93,13 @@ func (s *stage) flow(ctx context.Context) error {
 	return nil
 }
 
-// untilCaught calls prepare and then attempt, and repeats both while attempt returns wait.ErrLate. It gives up when the
-// attempts together have taken longer than patience. The time in prepare does not count, because it depends on the backlog.
+// catchTimeout limits the total time of the attempts to catch one process between two steps.
+const catchTimeout = time.Minute
+
+// untilCaught calls prepare and then attempt, and repeats both while attempt returns wait.ErrLate. It gives up after
+// catchTimeout. The time in prepare does not count, because it depends on the backlog.
 func untilCaught(prepare func() error, attempt func() error) error {
-	for left := patience; left > 0; {
+	for left := catchTimeout; left > 0; {
 		if err := prepare(); err != nil {
 			return err
 		}

@@ -9,12 +9,14 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
+// These tests run on synctest's simulated clock, so their sleeps take no real time.
+
 func TestUntilCaught_TriesAgainAfterALongRecoveryAndAMiss(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		attempts := 0
 		err := untilCaught(func() error {
-			time.Sleep(2 * patience)
+			time.Sleep(2 * catchTimeout)
 			return nil
 		}, func() error {
 			time.Sleep(2 * time.Second)
@@ -37,8 +39,8 @@ func TestUntilCaught_GivesUpIfEveryAttemptMisses(t *testing.T) {
 			time.Sleep(2 * time.Second)
 			return wait.ErrLate
 		})
-		if took := time.Since(began); !errors.Is(err, wait.ErrLate) || took != patience {
-			t.Errorf("got %v after %s, want a timeout after %s", err, took, patience)
+		if took := time.Since(began); !errors.Is(err, wait.ErrLate) || took != catchTimeout {
+			t.Errorf("got %v after %s, want a timeout after %s", err, took, catchTimeout)
 		}
 	})
 }
