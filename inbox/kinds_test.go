@@ -15,13 +15,11 @@ import (
 )
 
 // wakeCounter counts the queries that look for deferred jobs.
-type wakeCounter struct{ forAll, forOne atomic.Int32 }
+type wakeCounter struct{ atomic.Int32 }
 
 func (c *wakeCounter) TraceQueryStart(ctx context.Context, _ *pgx.Conn, q pgx.TraceQueryStartData) context.Context {
-	if strings.Contains(q.SQL, "jetbox.has_deferred(") {
-		c.forAll.Add(1)
-	} else if strings.Contains(q.SQL, "jetbox.wake(") {
-		c.forOne.Add(1)
+	if strings.Contains(q.SQL, "jetbox.wake_jobs(") {
+		c.Add(1)
 	}
 	return ctx
 }
@@ -45,11 +43,13 @@ func TestWorker_LooksForDeferredJobsOnceForAllHandlers(t *testing.T) {
 		handlers = append(handlers, e.effect(fmt.Sprint("kind", i)))
 	}
 	_, stop := e.startOn(db, e.dial, e.config(), handlers...)
-	testenv.Eventually(t, "a search for deferred jobs", func() bool { return queries.forAll.Load()+queries.forOne.Load() > 0 })
-	e.publish("kind199", `{}`)
+	for i := range handlers {
+		e.publish(fmt.Sprint("kind", i), `{}`)
+	}
 	e.eventuallySettled()
+	testenv.Eventually(t, "a search for deferred jobs", func() bool { return queries.Load() > 0 })
 	stop()
-	if n := queries.forOne.Load(); n > 0 {
-		t.Errorf("the worker made %d searches for single handlers, although no job was deferred", n)
+	if n := queries.Load(); n > 20 {
+		t.Errorf("the worker made %d searches for 200 handlers", n)
 	}
 }

@@ -2,6 +2,7 @@ package inbox_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
@@ -16,7 +17,7 @@ BEGIN
 	END IF;
 END $$`
 
-func TestWorker_WaitsWhileTheDatabaseLacksWhatItsHandlerNeeds(t *testing.T) {
+func TestWorker_CountsAttemptsWhileTheDatabaseLacksWhatItsHandlerNeeds(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
 	for name, sql := range map[string][2]string{
@@ -28,14 +29,15 @@ func TestWorker_WaitsWhileTheDatabaseLacksWhatItsHandlerNeeds(t *testing.T) {
 			e := newEnv(t)
 			e.exec(bookSQL)
 			cfg := e.config()
-			cfg.MaxAttempts = 1
+			cfg.MaxAttempts, cfg.RetryDelay = 100, 100*time.Millisecond
 			w, _ := e.startOn(e.db, e.dial, cfg, inbox.SQLFunction(e.subject("n"), "book"))
 			testenv.Eventually(t, "the worker", func() bool { return w.Ready(t.Context()) == nil })
 			e.exec(sql[0])
 			for range 20 {
 				e.publish("n", "1")
 			}
-			testenv.Eventually(t, "messages to wait", func() bool { return query[int](e, `SELECT count(*) FROM jetbox.failed_attempt`) == 20 })
+			e.eventuallyCount(20, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 2 AND kind = 'failed'`)
+			e.wantCount(0, "deferrals", `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0`)
 			e.exec(sql[1])
 			e.eventuallySettled()
 			e.wantEffects(20)

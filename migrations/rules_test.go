@@ -268,24 +268,6 @@ func TestPause_KeepsTheUniqueKeyOfAPublishedMessage(t *testing.T) {
 	}
 }
 
-func TestProbe_ReachesMessagesBehindABacklog(t *testing.T) {
-	t.Parallel()
-	for key, newer := range map[string]int{"other": 1, "same": 500} {
-		db := testenv.Database(t)
-		backlog(t, db, 500, "", "", "same")
-		must(t, db, `CREATE TABLE older AS SELECT message_id FROM jetbox.waiting`)
-		backlog(t, db, newer, "", "", key)
-		must(t, db, `UPDATE jetbox.waiting SET due_at = now() + interval '1 hour';
-			INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, kind, error, retry_at) SELECT message_id, 'w', 0, 'deferred', 'failed', due_at FROM jetbox.waiting`)
-		must(t, db, `SET LOCAL ROLE jetbox_worker; SELECT setseed(0); SELECT jetbox.probe('w', '^jobs[.]a$', 40, true)`)
-		must(t, db, giveTurnsSQL)
-		const probedSQL = hasTurnSQL + ` AND message_id IN (SELECT message_id FROM jetbox.failed_attempt WHERE retried_at > failed_at)`
-		if all, older := count(t, db, probedSQL), count(t, db, probedSQL+` AND message_id IN (TABLE older)`); all != 40 || older == 0 || older == all {
-			t.Errorf("%s key: %d of %d probes are older messages, want some of 40", key, older, all)
-		}
-	}
-}
-
 func TestIdleRelay_IsWokenByEveryChangeThatMayReleaseAMessage(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

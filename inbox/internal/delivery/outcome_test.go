@@ -37,8 +37,8 @@ func TestDecide_MapsHistoryAndRunToOneOutcome(t *testing.T) {
 		"failure at the last attempt":   {last, failed, three, Dead, 0, "attempt 3 of 3 failed: broken"},
 		"permanent failure":             {first, Run{Failure: verdict.Permanent(broken)}, three, Dead, 0, "broken"},
 		"refusal":                       {first, Run{Failure: verdict.Refuse(broken)}, Limits{}, Dead, 0, "broken"},
-		"busy":                          {first, busy, three, Deferred, time.Minute, ""},
-		"busy at the last attempt":      {last, busy, three, Deferred, 3 * time.Minute, ""},
+		"busy":                          {first, busy, three, Deferred, time.Second, ""},
+		"busy at the last attempt":      {last, busy, three, Deferred, time.Second, ""},
 		"failure just before the limit": {History{Attempt: 9, FailingFor: 59 * time.Minute}, failed, hour, Retry, time.Minute, ""},
 		"failure after the limit":       {History{Attempt: 9, FailingFor: 2 * time.Hour}, failed, hour, Dead, 0, "attempt 9 failed, and the message has been failing for 2 h: broken"},
 		"busy just before the limit":    {History{Attempt: 1, FailingFor: time.Hour - time.Second}, busy, hour, Deferred, time.Second, ""},
@@ -52,6 +52,9 @@ func TestDecide_MapsHistoryAndRunToOneOutcome(t *testing.T) {
 		reason := ""
 		if got.Reason != nil {
 			reason = got.Reason.Error()
+		}
+		if got.Kind == Deferred {
+			got.Delay = got.Delay.Truncate(time.Second) // remove the jitter
 		}
 		if got.Kind != tt.kind || got.Delay != tt.delay || reason != tt.reason {
 			t.Errorf("%s: Decide = %+v, want kind %d, delay %v and reason %q", name, got, tt.kind, tt.delay, tt.reason)

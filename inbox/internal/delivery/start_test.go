@@ -56,7 +56,7 @@ func TestChoose_GivesEachJobOneWay(t *testing.T) {
 		"out of attempts":           {[]change{exhausted, busy}, Refuse, "3 attempts failed; the last error was: no route"},
 		"after a crash":             {[]change{crashed}, WithCare, ""},
 		"the same, with a period":   {[]change{crashed, func(d *Delivery) { d.Handler.Limits.GiveUpAfter = time.Hour }}, Defer, deadletter.Unfinished},
-		"an open breaker":           {[]change{batches, busy}, Defer, "busy"},
+		"a closed gate":             {[]change{batches, busy}, Defer, "busy"},
 	} {
 		d := Local(&nats.Msg{Subject: "jobs.a"}, "w")
 		d.Handler = &Handler{Limits: Limits{MaxAttempts: 3}}

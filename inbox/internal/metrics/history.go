@@ -63,7 +63,7 @@ func count(c *history.Counts, d *delivery.Delivery) {
 	case delivery.Expired:
 		c.Expired++
 	}
-	if d.Began.IsZero() || d.TooLate { // the handler was not called, for example because its circuit breaker is open
+	if d.Began.IsZero() || d.TooLate { // the handler was not called, for example because its gate is closed
 		return
 	}
 	if d.Failure != nil && d.Outcome.Kind != delivery.Snoozed {

@@ -13,7 +13,7 @@ func TestQueue_DispatchesEveryJobWhileItsHandlerAlternatesBetweenCallingAndSkipp
 	t.Parallel()
 	for name, key := range map[string]func(int) string{"with keys": strconv.Itoa, "without keys": func(int) string { return "" }} {
 		t.Run(name, func(t *testing.T) {
-			h := &delivery.Handler{Skips: &delivery.Skips{}, Speed: &delivery.Speed{}, Judge: verdict.NewJudge(slog.New(slog.DiscardHandler), nil)}
+			h := &delivery.Handler{Skips: &delivery.Skips{}, Speed: &delivery.Speed{}, Gate: verdict.NewGate(slog.New(slog.DiscardHandler))}
 			for !h.Skips.Prevail() {
 				h.Skips.Record(true)
 			}

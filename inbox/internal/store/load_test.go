@@ -31,7 +31,7 @@ func TestLoad_TellsACancellationFromAnOperatorsPause(t *testing.T) {
 		"jobs.a": {State: delivery.OnHold}, "jobs.b": {State: delivery.OnHold, BeingCancelled: true}, "jobs.c": {State: delivery.New},
 	} {
 		d := delivery.From(emptyMsg{subject: subject}, &jetstream.MsgMetadata{})
-		d.Handler = &delivery.Handler{Judge: verdict.NewJudge(nil, nil)}
+		d.Handler = &delivery.Handler{Gate: verdict.NewGate(nil)}
 		var b pgx.Batch
 		Store{Consumer: "worker", Worker: &Worker{Stream: "JOBS"}}.Load(&b, []*delivery.Delivery{d})
 		if err := db.SendBatch(t.Context(), &b).Close(); err != nil {
