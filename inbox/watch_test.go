@@ -133,9 +133,11 @@ func TestWorker_ShowsWhatItsConsumerHolds(t *testing.T) {
 	}
 	reg := prometheus.NewRegistry()
 	cfg := e.config()
-	cfg.AckWait, cfg.RetryDelay, cfg.Metrics = 300*time.Millisecond, time.Hour, reg
-	e.start(cfg, failing(e, func(context.Context, pgx.Tx, inbox.Message[[]byte]) error { return errTest }))
-	testenv.Eventually(t, "five messages that wait for another attempt", func() bool {
+	cfg.AckWait, cfg.Metrics = 300*time.Millisecond, reg
+	release := make(chan struct{})
+	defer close(release)
+	e.start(cfg, failing(e, func(context.Context, pgx.Tx, inbox.Message[[]byte]) error { <-release; return nil }))
+	testenv.Eventually(t, "five messages in flight", func() bool {
 		return metric(t, reg, "jetstream_consumer_num_ack_pending") == 5 && metric(t, reg, "jetstream_consumer_num_pending") == 0
 	})
 }

@@ -55,8 +55,8 @@ BEGIN
 		SELECT FROM jetbox.inbox i WHERE i.message_id = k.id AND i.consumer = await_answers.consumer AND i.day = jetbox.inbox_day(k.id) OFFSET 0)) THEN
 		RAISE EXCEPTION 'another worker has already processed one of these messages' USING ERRCODE = 'unique_violation', SCHEMA = 'jetbox', TABLE = 'inbox';
 	END IF;
-	-- These messages no longer have a carrier, an unacknowledged message in the stream that holds their turn.
-	UPDATE jetbox.waiting w SET carrier = NULL, carried_until = NULL WHERE w.message_id = ANY (ids) AND w.carrier IS NOT NULL;
+	-- These messages no longer have a carrier, an unacknowledged message in the stream that holds their turn. Nor may a worker fetch them.
+	UPDATE jetbox.waiting w SET carrier = NULL, carried_until = NULL, lane = NULL WHERE w.message_id = ANY (ids) AND num_nonnulls(w.carrier, w.lane) > 0;
 	INSERT INTO jetbox.waiting_line SELECT DISTINCT w.pattern, w.line, now() FROM jetbox.waiting w -- the key's next message may run
 	WHERE w.message_id = ANY (ids) AND EXISTS (SELECT FROM jetbox.subject s WHERE s.pattern = w.pattern COLLATE "default" AND s.fair OFFSET 0);
 	PERFORM jetbox.refile(array_agg(w.message_id)) FROM jetbox.waiting w -- see is_for_all_jobs

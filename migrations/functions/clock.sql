@@ -10,6 +10,8 @@ DECLARE
 	back CONSTANT interval := OLD.renewed_at - NEW.renewed_at;
 BEGIN
 	UPDATE jetbox.waiting SET due_at = due_at - back WHERE turn_at IS NULL AND due_at > NEW.renewed_at AND due_at < 'infinity';
+	UPDATE jetbox.waiting SET fetch_at = fetch_at - back WHERE turn_at IS NOT NULL AND fetch_at > NEW.renewed_at AND fetch_at < 'infinity';
+	UPDATE jetbox.postponed SET due_at = due_at - back WHERE due_at > NEW.renewed_at AND parked_for IS NULL;
 	UPDATE jetbox.waiting_line SET look_at = look_at - back WHERE look_at > NEW.renewed_at;
 	UPDATE jetbox.waiting_pace SET paid_until = paid_until - back WHERE paid_until > NEW.renewed_at;
 	UPDATE jetbox.subject SET paid_until = paid_until - back WHERE paid_until > NEW.renewed_at;

@@ -49,7 +49,7 @@ BEGIN
 		END IF;
 	END LOOP;
 	IF due <> '{}' THEN
-		UPDATE jetbox.postponed p SET due_at = now() WHERE p.message_id = ANY (due) AND (p.consumer = ANY (names) AND p.parked_for IS NULL) IS TRUE;
+		UPDATE jetbox.postponed p SET due_at = now() WHERE p.message_id = ANY (due) AND (p.consumer = ANY (names) AND p.parked_for IS NULL AND p.leased_by IS NULL) IS TRUE;
 		WITH moved AS (
 			UPDATE jetbox.waiting w SET due_at = now()
 			WHERE w.message_id = ANY (due) AND (w.turn_at IS NULL AND w.parked_for IS NULL AND w.due_at > now() AND w.due_at < 'infinity') IS TRUE

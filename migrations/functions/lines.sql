@@ -102,3 +102,21 @@ BEGIN
 			WHERE w.pattern = wanted AND w.line = keyless AND jetbox.is_keyless_run(w.subject, w.key, w.headers) ORDER BY w.id LIMIT 1);
 	END LOOP;
 END $$;
+
+-- next_look returns when give_turns should run next, or NULL if no message is waiting for a due time. There are few
+-- patterns and many lines, so it skips through the index from pattern to pattern. Under a rate limit, nothing can happen before
+-- subject_budget has enough tokens again, except for a refund.
+CREATE OR REPLACE FUNCTION jetbox.next_look() RETURNS timestamptz
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+	WITH RECURSIVE p (pattern) AS (
+		SELECT min(l.pattern) FROM jetbox.live_waiting_line l
+		UNION ALL
+		SELECT (SELECT min(l.pattern) FROM jetbox.live_waiting_line l WHERE l.pattern > p.pattern) FROM p WHERE p.pattern IS NOT NULL)
+	SELECT min(greatest(f.look_at, (
+		SELECT greatest(jetbox.bucket_consume(s.per_second, r.empty_at, ceil(s.per_second / 20)::int), CASE WHEN r.room = 0 THEN r.opens_at END)
+		FROM jetbox.subject s, jetbox.rate_state(s.per_second, s.burst, s.paid_until, s.unstarted, s.starts) r
+		WHERE s.pattern = p.pattern COLLATE "default" AND s.unstarted <= s.per_second / 25 AND f.look_at > 'epoch' -- otherwise note_starts has work to do
+			AND NOT EXISTS (SELECT FROM jetbox.rule_change))))
+	FROM p CROSS JOIN LATERAL (
+		SELECT l.look_at FROM jetbox.live_waiting_line l WHERE l.pattern = p.pattern ORDER BY l.look_at LIMIT 1) f
+$$;

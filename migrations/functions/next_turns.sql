@@ -150,7 +150,7 @@ BEGIN
 				WHERE w.pattern = wanted AND w.line = l.line AND w.turn_at IS NULL AND w.priority = p AND w.due_at <= now()
 				ORDER BY w.due_at, w.id LIMIT (SELECT most) FOR UPDATE SKIP LOCKED) w -- a worker has locked the successors that it has prefetched
 			WHERE NOT coalesce(s.ordered AND l.line <> '', false)
-			LIMIT CASE WHEN l.line = '' AND NOT s.fair THEN most ELSE greatest(0, least(most, l.tokens, s.at_once_per_key
+			LIMIT CASE WHEN l.line = '' AND s.fair IS NOT TRUE THEN most ELSE greatest(0, least(most, l.tokens, s.at_once_per_key
 				- (SELECT count(*) FROM jetbox.live_waiting a WHERE a.pattern = wanted AND a.line = l.line AND a.turn_at IS NOT NULL AND a.subject <> ALL (unhandled)
 					AND NOT (only_fair AND EXISTS (SELECT FROM jetbox.awaited v WHERE v.message_id = a.message_id AND NOT v.early OFFSET 0))))) END) free) w
 		CROSS JOIN LATERAL (SELECT CASE WHEN w.is_next AND s.ordered AND l.line <> '' -- the first message of an ordered line must not be skipped

@@ -67,3 +67,55 @@ BEGIN
 		WHERE r.key = ANY (ARRAY['', k.key]) AND r.requested_at < clock_timestamp() GROUP BY r.pattern) r
 	WHERE jetbox.matches(k.subject, ARRAY[r.pattern]) GROUP BY k.id;
 END $$;
+
+DROP FUNCTION IF EXISTS jetbox.postpone(uuid[], text[], text[], text[], text[], bytea[], text[], text[], interval[]),
+	jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[]);
+CREATE OR REPLACE FUNCTION jetbox.postpone(consumer text, ids uuid[], subjects text[], keys text[], headers text[], payloads text[], bytes bytea[], content_types text[],
+	streams text[], seqs bigint[], stored timestamptz[], delays interval[], own_after interval DEFAULT '5 minutes') RETURNS SETOF uuid
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+	began CONSTANT timestamptz := clock_timestamp();
+BEGIN
+	RETURN QUERY WITH m AS MATERIALIZED (
+		SELECT m.*, began + m.delay AS due_at, EXISTS (
+			SELECT FROM jetbox.relay_stream s WHERE s.queue AND s.name = m.stream AND m.subject ~ s.takes
+				AND EXISTS (SELECT FROM jetbox.relay_lease l WHERE l.renewed_at > now() - interval '2 minutes')) AS by_relay -- without a running relay, the message would never be republished
+		FROM unnest(ids, subjects, keys, headers, payloads, bytes, content_types, streams, seqs, stored, delays)
+			AS m (id, subject, key, header, payload, body, content_type, stream, seq, stored_at, delay)
+	), kept AS (
+		INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, key, headers, payload, payload_bytes, content_type, due_at)
+		SELECT m.place, m.id, '', '', m.subject, nullif(m.key, ''), m.header::json, m.payload::json, m.body, nullif(m.content_type, ''), m.due_at
+		FROM (SELECT nextval('jetbox.outbox_id_seq') AS place, m.* FROM m WHERE m.by_relay ORDER BY m.seq) m ORDER BY m.id -- the new IDs preserve the stream order
+		ON CONFLICT (message_id) DO NOTHING
+		RETURNING message_id, due_at
+	), looks AS (
+		INSERT INTO jetbox.waiting_line SELECT DISTINCT '', '', due_at FROM kept
+	), own AS (
+		INSERT INTO jetbox.postponed AS p (message_id, consumer, due_at, stream, stream_seq, stored_at, subject, key, headers, payload, payload_bytes, content_type)
+		SELECT m.id, postpone.consumer, m.due_at, m.stream, m.seq, m.stored_at, m.subject, nullif(m.key, ''), m.header::json, m.payload::json, m.body, nullif(m.content_type, '')
+		FROM m WHERE NOT m.by_relay AND (m.delay > own_after
+			OR EXISTS (SELECT FROM jetbox.postponed p WHERE p.message_id = m.id AND p.consumer = postpone.consumer OFFSET 0)) ORDER BY m.id
+		ON CONFLICT (message_id, consumer) DO UPDATE SET due_at = excluded.due_at, parked_for = NULL WHERE p.subject = excluded.subject -- a twin stays in NATS
+		RETURNING message_id)
+	SELECT message_id FROM kept UNION ALL SELECT message_id FROM own;
+	PERFORM jetbox.announce() WHERE '1 minute' > ANY (delays); -- an idle relay polls only once per minute
+END $$;
+
+CREATE OR REPLACE FUNCTION jetbox.take_postponed(consumer text, most int) RETURNS SETOF jetbox.postponed
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+	UPDATE jetbox.postponed p SET due_at = clock_timestamp() + interval '10 minutes', parked_for = NULL
+	WHERE p.consumer = take_postponed.consumer AND p.message_id = ANY (ARRAY (
+		SELECT d.message_id FROM jetbox.postponed d WHERE d.consumer = take_postponed.consumer AND d.due_at <= clock_timestamp()
+		ORDER BY d.due_at LIMIT most FOR UPDATE SKIP LOCKED))
+	RETURNING p.*
+$$;
+
+CREATE OR REPLACE FUNCTION jetbox.take_postponed(consumer text, most int, subjects text) RETURNS SETOF jetbox.postponed
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+	UPDATE jetbox.postponed SET consumer = $1 WHERE ctid = ANY (ARRAY (
+		SELECT o.ctid FROM jetbox.postponed o WHERE o.consumer = ANY (array_remove((SELECT jetbox.same_queue($1)), $1)) AND o.due_at <= clock_timestamp() AND o.subject ~ $3
+			AND NOT EXISTS (SELECT FROM jetbox.postponed twin WHERE twin.message_id = o.message_id AND twin.consumer <> o.consumer AND (twin.consumer = $1 OR twin.ctid < o.ctid))
+		LIMIT most FOR UPDATE SKIP LOCKED));
+	SELECT * FROM jetbox.take_postponed($1, $2)
+$$;

@@ -282,7 +282,7 @@ BEGIN
 	END IF;
 	UPDATE jetbox.failed_attempt f SET kind = 'final', superseded = true, retry_at = now(), error = 'the next run of the schedule was due before the retry: ' || f.error
 	WHERE f.ctid = ANY (waiting) AND f.kind <> 'final';
-	UPDATE jetbox.postponed p SET due_at = now() WHERE p.message_id = run;
+	UPDATE jetbox.postponed p SET due_at = now() WHERE p.message_id = run AND p.leased_by IS NULL;
 	PERFORM jetbox.give_back(ARRAY[run], ARRAY[interval '0'], keep_keys => true), jetbox.announce()
 	FROM (SELECT FROM jetbox.waiting w WHERE w.message_id = run AND w.turn_at IS NULL AND w.parked_for IS NULL FOR UPDATE SKIP LOCKED) w;
 	RETURN true;

@@ -39,6 +39,7 @@ type Connection struct {
 	backlogged atomic.Bool   // the worker holds messages that it cannot start soon
 	enough     chan struct{} // signaled when backlogged or paused becomes true
 	paused     atomic.Bool   // all subjects of the queue are paused
+	natsPaused atomic.Bool   // the consumer is paused in NATS
 	hasParked  atomic.Bool   // a message has been parked since Watch last checked
 }
 
@@ -237,7 +238,7 @@ func (c *Connection) receive(ctx context.Context, m jetstream.Msg, accept func(*
 	if d.Redelivered() && c.isForAnotherConsumer(m.Subject()) {
 		accept = func(d *delivery.Delivery) { c.Redeliver(ctx, d, delivery.OutcomeReturned, 5*delivery.AskAgain) }
 	}
-	c.take(ctx, d, accept)
+	c.Take(d, accept)
 }
 
 // isForAnotherConsumer reports whether the stream is a work queue and this consumer's filters do not match subject. If a subject is
@@ -248,32 +249,11 @@ func (c *Connection) isForAnotherConsumer(subject string) bool {
 	return c.plan.WorkQueue != nil && *c.plan.WorkQueue && len(filters) > 0 && !wildcard.AnyCovers(filters, subject)
 }
 
-func (c *Connection) take(ctx context.Context, d *delivery.Delivery, accept func(*delivery.Delivery)) {
+// Take passes d to accept, and tracks it until it is settled. d may come from a source other than NATS.
+func (c *Connection) Take(d *delivery.Delivery, accept func(*delivery.Delivery)) {
 	c.inflight.add(d)
 	c.cfg.Metrics.Arrived(d)
 	accept(d)
-}
-
-// Source returns a limited number of deliveries that are due. It also returns how long the caller should wait before
-// calling it again if no more deliveries are due.
-type Source func(ctx context.Context, most int) (ds []*delivery.Delivery, pause time.Duration)
-
-// ReadFrom passes deliveries from a source other than NATS to accept until ctx is done. They count toward the limit on
-// messages in flight.
-func (c *Connection) ReadFrom(ctx context.Context, take Source, accept func(*delivery.Delivery)) {
-	for {
-		most := c.inflight.waitForRoom(ctx, c.backlogged.Load)
-		if most == 0 {
-			return
-		}
-		ds, pause := take(ctx, most)
-		for _, d := range ds {
-			c.take(ctx, d, accept)
-		}
-		if len(ds) < most {
-			wait.Sleep(ctx, pause)
-		}
-	}
 }
 
 // KeepAll extends the acknowledgement deadline of all messages in flight until ctx is done. If an extension fails, NATS

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"math"
 	"slices"
 	"sync"
 	"time"
@@ -28,8 +27,9 @@ type inflight struct {
 
 	mu      sync.Mutex
 	all     map[jetstream.Msg]*delivery.Delivery
+	retries int // the deliveries in all that were fetched from Postgres, which have a limit of their own
 	bytes   int
-	settled recentCount
+	settled delivery.RecentCount
 	skipped int // grows while deliveries are settled without running, as after a bulk cancellation, and shrinks quickly otherwise
 }
 
@@ -45,6 +45,9 @@ func (f *inflight) add(d *delivery.Delivery) {
 	defer f.mu.Unlock()
 	f.all[d.Msg] = d
 	f.bytes += len(d.Msg.Data())
+	if d.IsRetry {
+		f.retries++
+	}
 }
 
 // remove stops tracking d. It returns false if d was not in flight.
@@ -55,12 +58,15 @@ func (f *inflight) remove(d *delivery.Delivery) bool {
 	if ok {
 		delete(f.all, d.Msg)
 		f.bytes -= len(d.Msg.Data())
+		if d.IsRetry {
+			f.retries--
+		}
 		weight := 1.0
 		if d.Handler != nil && d.MayBeCheckedAhead() {
 			// The lookahead needs messages to arrive about 300 ms before they start, instead of the usual 50 ms.
 			weight = 6
 		}
-		f.settled.add(time.Now(), weight)
+		f.settled.Add(time.Now(), weight)
 		if d.State == delivery.New || d.State == delivery.NotNow {
 			f.skipped = f.skipped * 3 / 4
 		} else {
@@ -81,8 +87,8 @@ func (f *inflight) waitForRoom(ctx context.Context, backlogged func() bool) (roo
 		var plenty bool
 		limited, cancel := context.WithTimeout(ctx, maxRefillWait)
 		f.wait(limited, func() bool {
-			limit := max(min(f.limit+f.settled.at(time.Now()), f.maxLimit), f.skipped/4) // skipped deliveries need no call slot
-			if room = limit - len(f.all); f.bytes >= f.maxBytes {
+			limit := max(min(f.limit+f.settled.At(time.Now()), f.maxLimit), f.skipped/4) // skipped deliveries need no call slot
+			if room = limit - len(f.all) + f.retries; f.bytes >= f.maxBytes {
 				room = 0
 			}
 			plenty = room > 0 && room >= limit/2
@@ -145,21 +151,4 @@ func (f *inflight) keep(ctx context.Context, every time.Duration, ackFailed func
 			}
 		}
 	}
-}
-
-// recentCount estimates how many events have happened recently. Each event's weight decays exponentially.
-type recentCount struct {
-	weight float64
-	last   time.Time
-}
-
-func (c *recentCount) add(now time.Time, weight float64) {
-	c.weight, c.last = c.decayed(now)+weight, now
-}
-
-func (c *recentCount) at(now time.Time) int { return int(c.decayed(now)) }
-
-func (c *recentCount) decayed(now time.Time) float64 {
-	const window = 50 * time.Millisecond
-	return c.weight * math.Exp(-now.Sub(c.last).Seconds()/window.Seconds())
 }

@@ -19,7 +19,7 @@ func (c *Connection) holdsPurged(ctx context.Context, info *jetstream.ConsumerIn
 	}
 	var published time.Time // the publish time of the newest message that the consumer no longer tracks
 	for _, d := range c.inflight.list() {
-		if !d.Postponed && d.Arrived.Before(asked) && d.Meta.Sequence.Stream <= unknownUpTo && d.Meta.Timestamp.After(published) {
+		if !d.IsRetry && d.Arrived.Before(asked) && d.Meta.Sequence.Stream <= unknownUpTo && d.Meta.Timestamp.After(published) {
 			published = d.Meta.Timestamp
 		}
 	}

@@ -18,7 +18,7 @@ type returned struct {
 
 // add remembers d, unless one of its deliveries may have ended in a crash.
 func (r *returned) add(d *delivery.Delivery) {
-	if d.Head != nil || !d.NeverCrashed() {
+	if d.Head != nil || d.IsRetry || !d.NeverCrashed() {
 		return
 	}
 	r.mu.Lock()

@@ -18,9 +18,9 @@ type Message struct {
 	Env     wire.Envelope
 	Arrived time.Time
 
-	Head      *Delivery // the delivery that this one was prefetched with, or nil if it was not prefetched
-	Position  int64     // the outbox id of a prefetched message
-	Postponed bool      // the message was read from jetbox.postponed, and NATS no longer has it
+	Head     *Delivery // the delivery that this one was prefetched with, or nil if it was not prefetched
+	Position int64     // the outbox id of a prefetched message
+	IsRetry  bool      // the worker has fetched the message from Postgres for its next attempt, and NATS no longer has it
 }
 
 // Payload is the payload of a message as the application wrote it.

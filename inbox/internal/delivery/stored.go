@@ -21,9 +21,20 @@ type Stored struct {
 	ContentType      string
 }
 
-// Postponed returns a Delivery for a message that was read from jetbox.postponed.
-func (s *Stored) Postponed(meta *jetstream.MsgMetadata) (*Delivery, error) {
-	return s.delivery(Message{Meta: meta, Postponed: true}, "", nil)
+// Retry returns a Delivery for a job that the worker has fetched for its next attempt. turn is empty if the job waits in jetbox.postponed.
+func (s *Stored) Retry(meta *jetstream.MsgMetadata, turn string, hasRule bool) (*Delivery, error) {
+	d, err := s.delivery(Message{Meta: meta, IsRetry: true}, turn, nil)
+	if err == nil {
+		d.withoutRule, d.mayBeEarly = d.HasTurn() && !hasRule, true
+	}
+	return d, err
+}
+
+// OnSettled makes a fetched retry call settled when it is acknowledged, or when it is returned with a delay.
+func (d *Delivery) OnSettled(settled func(isReturned bool, delay time.Duration)) {
+	if k, ok := d.Msg.(*kept); ok {
+		k.settled = settled
+	}
 }
 
 // Behind returns a Delivery for a successor of head. The successor has no turn of its own, so it uses the turn of head. It also inherits
@@ -60,20 +71,28 @@ func Local(m *nats.Msg, consumer string) *Delivery {
 	return From(&kept{subject: m.Subject, data: m.Data, headers: m.Header}, &jetstream.MsgMetadata{Consumer: consumer, NumDelivered: 1, Timestamp: time.Now()})
 }
 
-// kept is a jetstream.Msg that NATS has not delivered. Acknowledging it does nothing, because its transaction records
+// kept is a jetstream.Msg that NATS has not delivered. It needs no acknowledgement, because its transaction records
 // the outcome.
 type kept struct {
 	jetstream.Msg
 	subject string
 	data    []byte
 	headers nats.Header
+	settled func(isReturned bool, delay time.Duration) // may be nil
 }
 
 func (k *kept) Subject() string      { return k.subject }
 func (k *kept) Data() []byte         { return k.data }
 func (k *kept) Headers() nats.Header { return k.headers }
 
-func (k *kept) Ack() error                       { return nil }
-func (k *kept) NakWithDelay(time.Duration) error { return nil }
-func (k *kept) InProgress() error                { return nil }
-func (k *kept) TermWithReason(string) error      { return nil }
+func (k *kept) Ack() error                             { return k.settle(false, 0) }
+func (k *kept) NakWithDelay(delay time.Duration) error { return k.settle(true, delay) }
+func (k *kept) InProgress() error                      { return nil }
+func (k *kept) TermWithReason(string) error            { return k.settle(false, 0) }
+
+func (k *kept) settle(isReturned bool, delay time.Duration) error {
+	if k.settled != nil {
+		k.settled(isReturned, delay)
+	}
+	return nil
+}

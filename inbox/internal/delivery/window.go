@@ -59,6 +59,13 @@ func (w *Window) Enter() (leave func()) {
 	})
 }
 
+// Size returns the current limit on concurrent calls.
+func (w *Window) Size() int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.size
+}
+
 // Running returns the number of admitted calls.
 func (w *Window) Running() int {
 	w.mu.Lock()

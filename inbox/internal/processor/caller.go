@@ -71,10 +71,10 @@ func (c *Caller) Run(ctx context.Context, slot *delivery.Slot) {
 // run runs the only message of batch.
 func (c *Caller) run(ctx context.Context, batch []*delivery.Delivery, recording *sync.WaitGroup) {
 	d := batch[0]
-	if d.Handler.Skips.Prevail() && !d.WasPassedOn() && !d.IsWithoutRule() && c.Open.Err() == nil {
+	if d.Handler.Skips.Prevail() && !d.WasPassedOn() && (!d.IsWithoutRule() || d.IsRetry) && c.Open.Err() == nil {
 		// The message will probably be skipped, and skipping is cheaper in a batch. If the message has to run after
-		// all, the batch processor returns it to the queue of external calls. Messages without a rule are excluded,
-		// because this detour would reorder the messages of a resumed key.
+		// all, the batch processor returns it to the queue of external calls. Resumed messages without a rule are excluded,
+		// because this detour would reorder the messages of a key.
 		d.Slot, d.Vacate = nil, nil
 		c.batches.Put(d)
 		c.Queue.Finish(batch)

@@ -7,11 +7,9 @@ import (
 	"errors"
 	"log/slog"
 	"math/rand/v2"
-	"sync/atomic"
 	"time"
 
 	"github.com/google/uuid"
-	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/semaphore"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/call"
@@ -42,10 +40,11 @@ type Processor struct {
 	Open       context.Context // no new work starts once this context is done
 	Serving    context.Context // done when the worker begins to shut down
 	Drain      time.Duration   // how long the shutdown may take
-	HasParked  *atomic.Bool    // set after paused messages have been moved to Postgres
 
 	// BeforeBatch is called before each batch. An error is treated as an outage of Postgres.
 	BeforeBatch func(context.Context) error
+	// AfterParking is called for each message that has been moved to Postgres, with the time until it is due.
+	AfterParking func(delay time.Duration)
 	// AfterFailure is called for each delivery that has failed or was deferred, after the COMMIT.
 	AfterFailure func(context.Context, *delivery.Delivery)
 
@@ -99,15 +98,9 @@ func (p *Processor) giveBackIfClosed(ctx context.Context) {
 	}
 }
 
-// HandOver gives up messages that this worker will not run. They return to their source: NATS or jetbox.postponed.
+// HandOver gives up messages that this worker will not run. They return to their source: NATS or Postgres.
 func (p *Processor) HandOver(ctx context.Context, ds []*delivery.Delivery) {
 	p.Broker.GiveBack(ctx, ds, delivery.Handover)
-	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Postponed }); len(ds) == 0 {
-		return
-	}
-	if err := p.cleanUp(ctx, func(b *pgx.Batch) { p.Inbox.ReturnPostponed(b, ds) }); err != nil {
-		p.Log.LogAttrs(ctx, slog.LevelWarn, "could not return postponed jobs, so they will be delayed by ten minutes", slog.Any("error", err))
-	}
 }
 
 // process runs batch in one transaction. It returns the messages that still belong to the batch, and the subset that has to go back

@@ -32,7 +32,7 @@ func duration(d *delivery.Delivery) time.Duration {
 // isStuck reports whether the messages of c have waited so long for a free processor that another worker should run them.
 func (c *chain) isStuck() bool {
 	d := c.ds[0]
-	return time.Since(d.Arrived) > soon && !d.Postponed && (d.Handler != nil && d.Handler.Outside && !d.Handler.Skips.Prevail() || duration(d) >= slow)
+	return time.Since(d.Arrived) > soon && !d.IsRetry && (d.Handler != nil && d.Handler.Outside && !d.Handler.Skips.Prevail() || duration(d) >= slow)
 }
 
 // Stuck returns the number of messages that have been waiting for a free processor for more than a second.

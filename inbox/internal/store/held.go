@@ -14,14 +14,9 @@ const parkSQL = `SELECT jetbox.park($1, $2)`
 func (s Store) Park(b *pgx.Batch, ds []*delivery.Delivery, parked map[*delivery.Delivery]bool) {
 	if len(ds) > 0 {
 		s.noteUnhandled(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.State == delivery.OnHold }))
-		s.schedule(b, ds, 0, parked)
+		s.ScheduleRetries(b, ds, parked)
 		b.Queue(parkSQL, delivery.IDs(delivery.Those(ds, func(d *delivery.Delivery) bool { return !d.StandsAside() })), s.Consumer)
 	}
-}
-
-// ReturnPostponed undoes TakePostponed: the messages become due again, unless they have been paused since.
-func (s Store) ReturnPostponed(b *pgx.Batch, ds []*delivery.Delivery) {
-	b.Queue(parkSQL, delivery.IDs(ds), s.Consumer)
 }
 
 // YieldTurns stops the turns of the messages in ids from counting toward their limits. These messages need new turns before they start.

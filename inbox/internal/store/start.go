@@ -64,14 +64,14 @@ func needsOnlyRecording(d *delivery.Delivery) bool {
 
 // isFromStream reports whether d's message came straight from the stream, without being released by Postgres. If Postgres has released a
 // message, its next attempt is known to be due.
-func isFromStream(d *delivery.Delivery) bool { return !d.HasTurn() && !d.Postponed }
+func isFromStream(d *delivery.Delivery) bool { return !d.HasTurn() && !d.IsRetry }
 
 // retryDueIn reports whether d has arrived before its next attempt is due, and how long it has to wait in NATS. A long delay does not
 // apply to a redelivery, which has already waited in NATS, even if the clock was set back.
 func (f *facts) retryDueIn(d *delivery.Delivery) (delay time.Duration, isEarly bool) {
 	for _, left := range f.RetriesDueIn {
-		if isFromStream(d) && (left <= longRetry || !d.Redelivered()) {
-			delay, isEarly = min(left, veryLongRetry), true
+		if isFromStream(d) && (left <= delivery.LongDelay || !d.Redelivered()) {
+			delay, isEarly = min(left, verdict.MaxRetryDelay), true
 		}
 	}
 	return delay, isEarly
@@ -96,7 +96,7 @@ func (l *load) needsTurn(d *delivery.Delivery) bool {
 		rule, workQueues = delivery.Rule{Pattern: f.RulePattern, Version: f.RuleVersion}, f.WorkQueues
 	}
 	switch {
-	case d.Head != nil, d.Postponed:
+	case d.Head != nil, d.IsRetry && !d.HasTurn():
 		return false
 	case d.HasTurn():
 		return d.Rule != nil && *d.Rule != rule
