@@ -55,7 +55,11 @@ func (c *Caller) Run(ctx context.Context, slot *delivery.Slot) {
 	defer recording.Wait()
 	for batch := c.Queue.Take(c.Open.Done()); batch != nil; batch = c.Queue.Take(c.Open.Done()) {
 		d := batch[0]
-		leaveWindow := d.LeaveWindow
+		leave := d.LeaveWindow
+		leaveWindow := sync.OnceFunc(func() {
+			c.Queue.Vacate(d)
+			leave()
+		})
 		d.Slot, d.Vacate = slot, func() {
 			leaveWindow()
 			slot.Leave()

@@ -63,6 +63,7 @@ type Broker interface {
 func (p *Processor) Run(ctx context.Context) {
 	for batch := p.Queue.Take(p.Open.Done()); batch != nil; batch = p.Queue.Take(p.Open.Done()) {
 		own, unstarted, err := p.process(ctx, batch)
+		p.Queue.Vacate(batch[0])
 		delay := cancellationDelay(own)
 		p.finish(ctx, own, err, unstarted...)
 		if delay > 0 {

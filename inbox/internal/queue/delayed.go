@@ -80,7 +80,7 @@ func (q *Queue) Remove(ids map[uuid.UUID]bool) (removed []*delivery.Delivery) {
 		})
 	}
 	isEmpty := func(c *chain) bool { return len(c.ds) == 0 && !c.isRunning() }
-	q.line = slices.DeleteFunc(q.line, isEmpty)
+	q.line, q.share.retriesMayWait = slices.DeleteFunc(q.line, isEmpty), true
 	maps.DeleteFunc(q.keys, func(_ key, c *chain) bool { return isEmpty(c) })
 	return removed
 }

@@ -32,8 +32,9 @@ type Queue struct {
 	waiting    int            // the number of messages in line
 	dispatched int            // the number of messages that have left the line since the last call of Delayed
 	keys       map[key]*chain // the chain of each key that has waiting or running messages
-	paused     bool           // while true, no batches are dispatched
-	late       *time.Timer    // fires when joinWait has passed
+	share      share
+	paused     bool        // while true, no batches are dispatched
+	late       *time.Timer // fires when joinWait has passed
 }
 
 // chain holds the waiting messages of one key, or a single message without a key.
@@ -87,10 +88,11 @@ func (q *Queue) Put(d *delivery.Delivery) {
 		}
 	}
 	c.ds = append(c.ds, d)
+	q.share.retriesMayWait = q.share.retriesMayWait || d.IsRetry
 	q.begin()
 }
 
-// Take waits for a batch, which the caller must pass to Finish afterwards. It returns nil once done is closed.
+// Take waits for a batch, for which the caller must call Vacate and Finish afterwards. It returns nil once done is closed.
 func (q *Queue) Take(done <-chan struct{}) []*delivery.Delivery {
 	q.mu.Lock()
 	q.idle++
@@ -145,6 +147,7 @@ func (q *Queue) unblock(k key) {
 	c.running = nil
 	if len(c.ds) > 0 {
 		q.line, q.waiting = append(q.line, c), q.waiting+len(c.ds)
+		q.share.retriesMayWait = q.share.retriesMayWait || c.ds[0].IsRetry
 	} else {
 		delete(q.keys, k)
 	}
@@ -182,7 +185,7 @@ func (q *Queue) putBack(ds []*delivery.Delivery) {
 		c.ds, q.waiting = slices.Insert(c.ds, 0, d), q.waiting+1
 	}
 	slices.Reverse(front)
-	q.line = append(front, q.line...)
+	q.line, q.share.retriesMayWait = append(front, q.line...), true
 }
 
 // SetPaused stops or resumes dispatching batches.
@@ -217,12 +220,16 @@ func (q *Queue) begin() {
 	}
 }
 
-// admit moves the first message that can start to the front of the line, and reports whether there is such a message. If the queue uses
-// windows, the message's handler must have room in its window.
-func (q *Queue) admit() bool {
+// admitFirst moves the first retry, or the first other message, that can start to the front of the line, and reports whether there is
+// such a message. If the queue uses windows, the message's handler must have room in its window.
+func (q *Queue) admitFirst(retry bool) bool {
 	var full *delivery.Handler
+	hasRetries := false
 	for i, c := range q.line {
 		d := c.ds[0]
+		if hasRetries = hasRetries || d.IsRetry; d.IsRetry != retry {
+			continue
+		}
 		if q.windowed && d.Handler == full || q.waitsForOwnHandler(d) {
 			continue
 		}
@@ -236,6 +243,7 @@ func (q *Queue) admit() bool {
 		q.line[0] = c
 		return true
 	}
+	q.share.retriesMayWait = hasRetries
 	return false
 }
 
