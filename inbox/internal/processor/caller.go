@@ -25,7 +25,7 @@ const (
 )
 
 // Caller runs the handlers that work outside of a transaction. A call needs Postgres twice: to check the inbox shortly before
-// it starts, and to record its result. Concurrent calls share both of these transactions. Anything unusual, such as a failure or a
+// it starts, and to record its result. Concurrent calls share both of these transactions. Anything unusual, such as a
 // duplicate, is left to the Processor, which gives the message a transaction of its own.
 type Caller struct {
 	*Processor
@@ -136,7 +136,7 @@ func (c *Caller) check(ctx context.Context, d *delivery.Delivery) error {
 	})
 }
 
-// callAndRecord calls the handler. If it succeeds, the result is recorded in the background while the next call starts. Later
+// callAndRecord calls the handler. The result or the failure is recorded in the background while the next call starts. Later
 // messages with the same key wait for that COMMIT.
 func (c *Caller) callAndRecord(ctx context.Context, batch []*delivery.Delivery, recording *sync.WaitGroup) {
 	d, checked := batch[0], time.Now()
@@ -146,6 +146,10 @@ func (c *Caller) callAndRecord(ctx context.Context, batch []*delivery.Delivery, 
 		c.finish(ctx, batch, err)
 	}
 	recordIn := func(g *group) {
+		if d.Failure != nil {
+			finish(c.recordFailure(ctx, d))
+			return
+		}
 		err := g.do(d, d.Env.Key != "", func(ds []*delivery.Delivery) error { return c.record(ctx, ds) })
 		if err != nil {
 			err = c.settleAlone(ctx, d)
@@ -155,14 +159,15 @@ func (c *Caller) callAndRecord(ctx context.Context, batch []*delivery.Delivery, 
 	switch {
 	case err != nil:
 		finish(err)
-	case d.Failure != nil, d.AnswersLater(), time.Since(checked) > historyValid:
+	case d.Failure == nil && (d.AnswersLater() || time.Since(checked) > historyValid):
 		finish(c.settleAlone(ctx, d))
-	case d.Handler.AnswersInTransaction: // the result is already committed, so a crash would not repeat the call
+	case d.Failure == nil && d.Handler.AnswersInTransaction: // the result is already committed, so a crash would not repeat the call
 		d.Slot, d.Vacate = nil, nil
 		recording.Go(func() { recordIn(&c.answered) })
 	default:
 		if len(c.unrecorded) >= cap(c.unrecorded)/2 {
 			c.records.hurry()
+			c.failures.hurry()
 		}
 		c.unrecorded <- struct{}{}
 		release := sync.OnceFunc(func() { <-c.unrecorded })

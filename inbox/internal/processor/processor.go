@@ -7,6 +7,7 @@ import (
 	"errors"
 	"log/slog"
 	"math/rand/v2"
+	"sync"
 	"time"
 
 	"github.com/google/uuid"
@@ -48,7 +49,8 @@ type Processor struct {
 	// AfterFailure is called for each delivery that has failed or was deferred, after the COMMIT.
 	AfterFailure func(context.Context, *delivery.Delivery)
 
-	ahead lookahead
+	ahead    lookahead
+	failures failures
 }
 
 // Broker receives the outcome of each message. It may ignore repeated calls for the same delivery.
@@ -59,11 +61,17 @@ type Broker interface {
 	GiveBack(ctx context.Context, ds []*delivery.Delivery, delay time.Duration)
 }
 
-// Run processes batches until the context Open is done.
+// Run processes batches until the context Open is done. A failed attempt is recorded in the background while the next batch starts.
 func (p *Processor) Run(ctx context.Context) {
+	var recording sync.WaitGroup
+	defer recording.Wait()
 	for batch := p.Queue.Take(p.Open.Done()); batch != nil; batch = p.Queue.Take(p.Open.Done()) {
 		own, unstarted, err := p.process(ctx, batch)
 		p.Queue.Vacate(batch[0])
+		if errors.Is(err, errUnrecorded) {
+			recording.Go(func() { p.finish(ctx, own, p.recordFailure(ctx, own[0])) })
+			continue
+		}
 		delay := cancellationDelay(own)
 		p.finish(ctx, own, err, unstarted...)
 		if delay > 0 {
@@ -120,7 +128,13 @@ func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) (ow
 		return batch, nil, p.runOwn(ctx, first)
 	}
 	distinct, _ := p.Successors.LeaveRoom(withoutCopies(batch))
-	r, err := p.transact(ctx, transact.Queued, distinct)
+	r, err := p.tryTransact(ctx, transact.Queued, distinct)
+	if errors.Is(err, errUnrecorded) {
+		if len(batch) == 1 {
+			return batch, nil, err
+		}
+		r, err = p.tryTransact(ctx, transact.Queued, distinct)
+	}
 	own = delivery.Without(batch, r.returned)
 	switch {
 	case errors.Is(err, transact.ErrHalt):
