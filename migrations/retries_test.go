@@ -1,0 +1,67 @@
+package migrations_test
+
+import (
+	"testing"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+// failInLane stores n jobs whose next attempt is due after the given delay.
+func failInLane(t *testing.T, db database.DB, subject string, n int, delay string) {
+	t.Helper()
+	must(t, db, `WITH failed AS (
+			INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, due_at, lane)
+			SELECT nextval('jetbox.outbox_id_seq'), jetbox.uuidv7(), '', '', $1, '1', now() + $3::text::interval, 'w ' || $1 FROM generate_series(1, $2) RETURNING *
+		), entry AS (INSERT INTO jetbox.waiting_line SELECT DISTINCT '', '', due_at FROM failed)
+		INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, kind, error, retry_at, job_subject, asleep)
+		SELECT message_id, 'w', 0, 'blocked', 'busy', due_at, subject, true FROM failed`, subject, n, delay)
+}
+
+const fetchSQL = `SELECT FROM jetbox.fetch_retries('w', gen_random_uuid(), '30 s', true, '^jobs[.]', '{w jobs.many, w jobs.few}', '{10, 10}')`
+
+func TestRetries_OfOneHandlerCostTheOthersNothing(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	failInLane(t, db, "jobs.many", 10_000, "1 hour")
+	for _, sql := range []string{
+		`SELECT jetbox.wake_jobs('w', '[{"prefix": "jobs.few", "subjects": "^jobs[.]few$", "key": "", "most": 25, "seconds": 0}]')`,
+		`SELECT jetbox.any_retries('w')`, fetchSQL, giveTurnsSQL,
+	} {
+		if pages := readsOf(t, db, sql); pages > 100 {
+			t.Errorf("%s has read %d pages", sql, pages)
+		}
+	}
+}
+
+func TestRetries_AreFetchedOnceAndNotBehindThoseOfAnotherHandler(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	failInLane(t, db, "jobs.many", 500, "-1 hour")
+	failInLane(t, db, "jobs.few", 3, "-1 second")
+	must(t, db, giveTurnsSQL)
+	for _, want := range []int64{13, 10} {
+		if got := count(t, db, fetchSQL); got != want {
+			t.Errorf("%d jobs were fetched, want %d", got, want)
+		}
+	}
+	if n := count(t, db, `SELECT FROM jetbox.outbox`); n > 0 {
+		t.Errorf("%d retries were also published", n)
+	}
+}
+
+func TestRetries_ArePublishedUpToALimitOnlyIfNoWorkerPollsTheirLane(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	failInLane(t, db, "jobs.many", 100, "-1 hour")
+	failInLane(t, db, "jobs.removed", 1500, "-1 hour")
+	must(t, db, giveTurnsSQL)
+	must(t, db, fetchSQL)
+	must(t, db, `UPDATE jetbox.waiting SET turn_at = turn_at - interval '1 minute'`)
+	for range 2 {
+		must(t, db, `SELECT jetbox.end_known_turns()`)
+		if got := ask[string](t, db, `SELECT string_agg(DISTINCT subject, ' ') || ' ' || count(*) FROM jetbox.outbox`); got != "jobs.removed 1000" {
+			t.Errorf("the outbox has %s, want jobs.removed 1000", got)
+		}
+	}
+}
