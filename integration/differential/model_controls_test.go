@@ -249,6 +249,20 @@ func TestRules_ExcuseAnUncountedFailureOnlyIfItsProcessStopsWhileTheCancellation
 	}
 }
 
+func TestRules_DemandAnAttemptHoweverManyJobsFail(t *testing.T) {
+	t.Parallel()
+	h, j := correctHistory()
+	j.runs = []run{runOf(21, 22, failed), j.runs[0]}
+	for range 200 {
+		o := h.addJob(25, 26)
+		o.runs[0].attempt = 2
+		o.runs = []run{runOf(21, 22, failed), o.runs[0]}
+	}
+	if !shows(check(h), "rule 2: a job's failed attempts are forgotten") {
+		t.Error("the model excuses an uncounted failure because other jobs have failed too")
+	}
+}
+
 func TestRules_ExcuseNoWaitForAnExpiredJobOrAnotherQueuesBacklog(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(*history){

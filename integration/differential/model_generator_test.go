@@ -18,7 +18,6 @@ type generator struct {
 	shapes   []messages
 	rules    []rule
 	groups   int
-	failing  int      // how many jobs fail their first two attempts
 	names    []string // the names of some jobs that the script sends
 }
 
@@ -178,15 +177,6 @@ func (g *generator) send() instruction {
 	m := messages{subject: h.subject, count: oneOf(g, 1, 2, 3, 6)}
 	if h.does != enqueuesPages && h.takes == 0 && g.chance(50) {
 		m.count = oneOf(g, 20, 20, 90) // a backlog
-		if h.does == fails {
-			m.count = 6 // a backlog would open the circuit breaker permanently
-		}
-	}
-	if h.does == flaky || h.does == savesCursor { // while a breaker is open, the attempt number stays the same
-		if g.failing+m.count > 95 {
-			m.count = 1
-		}
-		g.failing += m.count
 	}
 	for _, shape := range g.shapes {
 		if h.subject == importedSubject || g.chance(35) {

@@ -237,17 +237,6 @@ func (h *history) periods(begin, end verb) (periods []period) {
 	return periods
 }
 
-// breakerMayOpen reports whether so many calls for a subject have failed that its circuit breaker may have opened.
-func (h *history) breakerMayOpen(subject string) bool {
-	failures := 0
-	for _, j := range where(h.jobs, func(j *job) bool { return j.subject == subject }) {
-		if failures += j.count(failed, postponed); j.failsUnseen() {
-			failures += maxAttempts
-		}
-	}
-	return failures >= 100
-}
-
 // runsOf returns the calls for a subject, in the order in which they began.
 func (h *history) runsOf(subject string) (runs []run) {
 	for _, j := range h.jobs {

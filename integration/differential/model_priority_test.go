@@ -89,7 +89,7 @@ func waitsOnlyForItsLimit(h *history, j *job, r rule, life span) bool {
 		return o != j && o.key == j.key && o.sent < life.to && (o.ranDuring(life) || (r.ordered || r.fair) && o.mayBeUnfinishedAt(life.from))
 	})
 	return !waitsForItsKey && !j.messages.uniqueKey && !j.failsUnseen() && (j.handler.via != viaSQL || r.perSecond > 0) && j.subject != importedSubject &&
-		h.calm(life) && !paused(h, j, life) && !h.happened(life, j, cancel, cancelInTransaction, redrive, retry) && !h.breakerMayOpen(j.subject) &&
+		h.calm(life) && !paused(h, j, life) && !h.happened(life, j, cancel, cancelInTransaction, redrive, retry) &&
 		!slices.ContainsFunc(h.runsOf(j.subject), func(r run) bool { return r.outcome == busy })
 }
 

@@ -68,7 +68,7 @@ func waitsForItself(h *history, j *job, w span) bool {
 	return j.handler.later && (last.outcome == succeeded || last.outcome == declined) && (!died || !h.happened(span{last.to, w.from}, j, redrive))
 }
 
-// waitsForOtherJobs reports whether the job waits for its batch, for jobs with the same unique key, for its key, or for a circuit breaker.
+// waitsForOtherJobs reports whether the job waits for its batch, for jobs with the same unique key, for its key, or for a busy handler.
 func waitsForOtherJobs(h *history, j *job, w span) bool {
 	const batchCheck = 10 * time.Second // the manual's limit
 	// A merged member finishes together with its twin.
@@ -94,7 +94,7 @@ func waitsForOtherJobs(h *history, j *job, w span) bool {
 			busyKeys[r.key] = true
 		}
 	}
-	return busyKeys[j.key] || busyKeys[""] || len(busyKeys) > 1 || h.breakerMayOpen(j.subject)
+	return busyKeys[j.key] || busyKeys[""] || len(busyKeys) > 1
 }
 
 // waitsForItsRule reports whether another job used the rate limit's token, the concurrency slot or the turn that the job needs.

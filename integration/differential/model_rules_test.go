@@ -186,7 +186,7 @@ func failsOnlyThroughItsHandler(h *history, report reporter) {
 		if s, died := j.sighted(dead); died && !diedOfItsOwn(j) && (j.handler.maxAttempts == 0 || !h.crashed(span{j.sent, s.changed})) {
 			report("a job becomes a dead letter without failing", j, s.reason)
 		}
-		// A failure may go uncounted if its process was stopping, or if a circuit breaker was open.
+		// A failure may go uncounted if its process was stopping.
 		failures, counted := 0, 0
 		for _, r := range j.runs {
 			if life := (span{j.sent, r.from}); j.failsUnseen() || len(j.answers) > 0 || h.crashed(life) || h.happened(life, j, redrive) {
@@ -195,7 +195,7 @@ func failsOnlyThroughItsHandler(h *history, report reporter) {
 			switch {
 			case r.attempt > failures+1:
 				report("a job loses an attempt without failing", j)
-			case r.attempt < counted+1 && !h.breakerMayOpen(j.subject):
+			case r.attempt < counted+1:
 				report("a job's failed attempts are forgotten", j)
 			case counted > 0 && j.handler.does == savesCursor && r.cursor == "":
 				report("a job's cursor is lost", j)
