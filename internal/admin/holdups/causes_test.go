@@ -128,17 +128,17 @@ var incidents = map[string]struct {
 	"a handler's function is gone": {func(l *lab) {
 		l.relay()
 		l.worker(func() error {
-			return inbox.Busy(time.Second, errors.New("function shop.ship(jetbox.message) does not exist (SQLSTATE 42883)"))
+			return inbox.RetryAfter(time.Minute, errors.New("function shop.ship(jetbox.message) does not exist (SQLSTATE 42883)"))
 		})
-		l.enqueue("jobs.a", 1)
-	}, holdups.HandlerWaits, []string{"jobs.a is failing.", "do not count as attempts", "function shop.ship(jetbox.message) does not exist"}},
+		l.enqueue("jobs.a", 5)
+	}, holdups.OneError, []string{"failing for all jobs", "uses an attempt", "jetbox retry --subject jobs.a", "function shop.ship(jetbox.message) does not exist"}},
 	"an endpoint takes nothing for ten minutes": {func(l *lab) {
 		l.relay()
 		l.worker(func() error {
 			return inbox.Busy(10*time.Minute, errors.New("http billing.example: answered 503 Service Unavailable"))
 		})
 		l.enqueue("jobs.a", 3)
-	}, holdups.HandlerWaits, []string{"billing.example", "3 jobs"}},
+	}, holdups.HandlerWaits, []string{"billing.example", "3 jobs", "do not count as attempts"}},
 	"a token has expired": {func(l *lab) {
 		l.relay()
 		l.worker(func() error { return inbox.Permanent(errors.New("http billing.example: answered 401 Unauthorized")) })

@@ -197,10 +197,16 @@ func (Facts) failing(s subject) Holdup {
 	if g.Jobs == 0 {
 		return Holdup{}
 	}
-	return Holdup{
+	h := Holdup{
 		Level: Slow, Check: choose(g.Deferred, HandlerWaits, OneError), What: s.Subject + " is failing.", Messages: g.Jobs, Error: g.Filter, Example: g.Example,
 		Why: choose(g.Deferred, "These failures do not count as attempts.", ""), Next: "Fix the cause. Inspect an example", Command: "jetbox show " + g.Example,
 	}
+	if g.ForAll {
+		h.Why = "The handler is failing for all jobs: at least " + words.Count(severalJobs, "job has", "jobs have") + " begun to fail, and none has succeeded since. " +
+			"Each failure uses an attempt, so the jobs become dead letters when their retries run out."
+		h.Next = "Fix the cause, and then end the retry delays with jetbox retry --subject " + words.Quoted(s.Subject) + ". Inspect an example"
+	}
+	return h
 }
 
 // limited does not apply while the relay gives no turns, or if a dead letter blocks a key, because other checks report that.
