@@ -120,6 +120,16 @@ var incidents = map[string]struct {
 		l.enqueue("jobs.a", 2)
 		l.enqueue("jobs.b", 1)
 	}, holdups.NoWorker, []string{"No worker is processing jobs.a.", "2 jobs are waiting", "Start a worker", "jetbox worker"}},
+	"retries are due, and no worker is running": {func(l *lab) {
+		l.dueRetries(3, "1 minute")
+	}, holdups.NoWorker, []string{"No worker is processing jobs.a.", "A retry has been waiting for a worker for at least 1 min", "no paper"}},
+	"retries have long been due, and no worker is running": {func(l *lab) {
+		l.dueRetries(3, "1 hour")
+	}, holdups.NoWorker, []string{"No worker is processing jobs.a.", "3 jobs are waiting to start (the oldest for at least"}},
+	"retries have long been due, and other retries occupy the worker": {func(l *lab) {
+		l.dueRetries(3, "1 hour")
+		l.exec(`INSERT INTO jetbox.running_count VALUES (gen_random_uuid(), '{"jobs.a": 1}', now() + interval '1 hour')`)
+	}, holdups.Growing, []string{"jobs.a is waiting behind the backlog of queue default.", "Add workers"}},
 	"the database is read-only": {func(l *lab) {
 		l.enqueue("jobs.a", 2)
 		l.exec(`DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET default_transaction_read_only = on', current_database()); END $$`)
@@ -434,6 +444,36 @@ func TestFind_CountsNoCancelledMessageThatNobodyTakes(t *testing.T) {
 	for i, want := range []int64{1, 0} {
 		l.must(operator.Cancel(t.Context(), l.db, "ada", ids[i], "worker"))
 		says(want)
+	}
+}
+
+// dueRetries leaves a queue without a worker, and n failed jobs on jobs.a that have been waiting in Postgres for a worker for the given interval.
+func (l *lab) dueRetries(n int, interval string) {
+	stopRelay, stopWorker := l.relay(), l.worker(free)
+	l.polling()
+	l.await(`SELECT EXISTS (SELECT FROM jetbox.readers('jobs.a') WHERE queue)`)
+	stopWorker()
+	stopRelay()
+	l.exec(`WITH w AS (
+			INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, due_at, turn_at)
+			SELECT n, jetbox.uuidv7(), '', '', 'jobs.a', '1', now() - $2::text::interval, now() - $2::text::interval FROM generate_series(1, $1::int) n RETURNING *)
+		INSERT INTO jetbox.failed_attempt (message_id, consumer, job_subject, attempt, error, failed_at, retry_at)
+		SELECT message_id, 'worker', subject, 1, 'no paper', due_at - interval '1 second', due_at FROM w`, n, interval)
+}
+
+func TestReadActivity_CountsDueRetriesBesideTheJobsInTheStream(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	l := &lab{t: t, db: testenv.Database(t), broker: testenv.OwnNATS(t), stream: streams.Default()}
+	l.dueRetries(3000, "1 minute") // more than a sample holds
+	js := l.jetStream()
+	for range 5000 {
+		_, err := js.Publish(t.Context(), "jobs.a", []byte("1"))
+		l.must(err)
+	}
+	l.exec(`SELECT setval('jetbox.outbox_id_seq', 10000)`) // the samples of the outbox no longer cover the stream
+	if got := l.facts().Jobs(); got.Retrying != 3000 || got.Waiting != 5000 || got.Running != 0 {
+		t.Errorf("jobs = %+v, want 3000 retrying, 5000 waiting and none running", got)
 	}
 }
 

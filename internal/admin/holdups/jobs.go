@@ -98,6 +98,8 @@ func (f Facts) describe(s subject) string {
 	var facts []string
 	if n := s.Due - s.Failing.Jobs; n > 0 {
 		facts = append(facts, waits(n, f.overdueFor(s.DueSince), "to start"))
+	} else if s.Failing.Jobs > 0 && s.Lingering {
+		facts = append(facts, "A retry has been waiting for a worker for at least "+words.Span(f.overdueFor(s.DueSince))+".")
 	}
 	if g := s.Failing; g.Jobs > 0 {
 		facts = append(facts, choose(g.Capped, "At least ", "")+words.Count(g.Jobs, "job has", "jobs have")+" been failing for up to "+words.Span(f.At.Sub(g.Since))+".",
@@ -159,7 +161,8 @@ func (f Facts) isIdle(c Consumer) bool {
 
 // IsBusy reports whether a worker of c is running jobs, or has just received or finished some. Such a worker may have no room for more.
 func (f Facts) IsBusy(c Consumer) bool {
-	return c.InHand > 0 && (c.Quiet < lasting || slices.ContainsFunc(f.Activity, func(a Activity) bool { return a.Running > 0 && c.Takes(a.Subject) }))
+	return f.isRunningJobs(c) ||
+		c.InHand > 0 && (c.Quiet < lasting || slices.ContainsFunc(f.Activity, func(a Activity) bool { return a.Running > 0 && c.Takes(a.Subject) }))
 }
 
 // withWorkerReports refines h, whose advice is to start a worker, with what the workers' heartbeats say about s.
