@@ -31,9 +31,11 @@ SELECT s.pattern, (SELECT count(*) FROM (
 	SELECT FROM jetbox.live_waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NULL AND coalesce(w.due_at, '-infinity') <= now() LIMIT $1) w)
 FROM (SELECT pattern FROM jetbox.subject UNION ALL SELECT '') s`
 
+// retryingSQL includes the retries that are due and waiting for a worker, because NATS does not count them.
 const retryingSQL = `
 SELECT count(*) FROM (SELECT DISTINCT message_id FROM jetbox.failed_attempt LIMIT $1) f
-WHERE EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = f.message_id AND w.turn_at IS NULL AND w.due_at > now() AND w.due_at < 'infinity' OFFSET 0)`
+WHERE EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = f.message_id AND (w.turn_at IS NOT NULL OR w.due_at > now()) AND w.due_at < 'infinity' OFFSET 0)
+	AND f.message_id NOT IN (SELECT r.message_id FROM jetbox.at_work r)`
 
 // MeasureWaiting updates the gauges for messages that are waiting for their turn or for a retry. It keeps the previous values if a
 // query fails.

@@ -65,7 +65,7 @@ func New() *Relay {
 				"the relay is paused.",
 		}, []string{"subject"}),
 		Retrying: gauge("outbox_waiting_messages_for_retry",
-			"Number of messages that are waiting in Postgres for the relay to publish their next attempt. At most 100,000 are counted."),
+			"Number of messages that are waiting in Postgres for their next attempt. At most 100,000 are counted."),
 		subscriptions: newSubscriptions(),
 	}
 }
