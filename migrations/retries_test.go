@@ -24,6 +24,7 @@ func TestRetries_OfOneHandlerCostTheOthersNothing(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
 	failInLane(t, db, "jobs.many", 10_000, "1 hour")
+	must(t, db, `ANALYZE jetbox.waiting`) // as the relay does
 	for _, sql := range []string{
 		`SELECT jetbox.wake_jobs('w', '[{"prefix": "jobs.few", "subjects": "^jobs[.]few$", "key": "", "most": 25, "seconds": 0}]')`,
 		`SELECT jetbox.any_retries('w')`, fetchSQL, giveTurnsSQL,
@@ -64,4 +65,21 @@ func TestRetries_ArePublishedUpToALimitOnlyIfNoWorkerPollsTheirLane(t *testing.T
 			t.Errorf("the outbox has %s, want jobs.removed 1000", got)
 		}
 	}
+}
+
+func TestRetriesSoon_CountsDueAndSleepingJobsUnlessTheHandlerHasAskedForLonger(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	failInLane(t, db, "jobs.few", 3, "-1 second")
+	failInLane(t, db, "jobs.many", 20, "1 hour")
+	must(t, db, giveTurnsSQL)
+	want := func(n int) {
+		t.Helper()
+		if got := ask[int](t, db, `SELECT jetbox.retries_soon('w') + jetbox.retries_soon('other')`); got != n {
+			t.Errorf("%d retries will run soon, want %d", got, n)
+		}
+	}
+	want(23)
+	must(t, db, `UPDATE jetbox.failed_attempt SET kind = 'deferred' WHERE job_subject = 'jobs.many'`)
+	want(3)
 }

@@ -185,6 +185,21 @@ BEGIN
 	END LOOP;
 END $$;
 
+-- retries_soon counts a consumer's retries that will run within five minutes, but that neither NATS nor left_to_do counts. It stops at
+-- about 100,000. Jobs that sleep at a gate are included, unless a busy handler has asked for a longer delay.
+CREATE OR REPLACE FUNCTION jetbox.retries_soon(consumer_name text) RETURNS bigint
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+	soon CONSTANT timestamptz := now() + interval '5 minutes';
+BEGIN
+	RETURN (SELECT count(*) FROM (
+		SELECT FROM jetbox.live_waiting w WHERE w.turn_at IS NOT NULL AND w.lane > consumer_name || ' ' AND w.lane < consumer_name || '!' AND w.fetch_at < 'infinity'
+		UNION ALL SELECT FROM jetbox.postponed p WHERE p.consumer = consumer_name AND p.due_at <= soon AND p.parked_for IS NULL
+		UNION ALL SELECT FROM jetbox.failed_attempt f WHERE f.asleep AND f.consumer = consumer_name AND f.retry_at > soon
+			AND NOT EXISTS (SELECT FROM jetbox.failed_attempt b WHERE b.asleep AND b.consumer = consumer_name AND b.kind = 'deferred' AND b.retry_at > soon + interval '1 second')
+		LIMIT 100000) r);
+END $$;
+
 -- resend_retries enqueues a consumer's overdue retries again if they were waiting in NATS, and their subjects match
 -- new_filters but not old_filters.
 CREATE OR REPLACE FUNCTION jetbox.resend_retries(consumer text, old_filters text[], new_filters text[]) RETURNS void

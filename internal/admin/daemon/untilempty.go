@@ -95,7 +95,7 @@ const Forever = 365 * 24 * time.Hour
 
 const leftSQL = `SELECT in_outbox, for_turn, mark, behind_dead_letters, for_answer, for_attempt, paused, for_handler FROM jetbox.left_to_do($1)`
 
-const pausedSQL = `SELECT coalesce(jetbox.queue_paused_until($1, $2) > now() + $3::interval, false), jetbox.reserved_jobs($1, $4)`
+const pausedSQL = `SELECT coalesce(jetbox.queue_paused_until($1, $2) > now() + $3::interval, false), jetbox.reserved_jobs($1, $4) + jetbox.retries_soon($2)`
 
 // look counts the remaining messages. It queries Postgres before NATS, so that a message that is published in between is not missed.
 func (u *UntilEmpty) look(ctx context.Context) (l rest, err error) {
@@ -126,14 +126,14 @@ func (u *UntilEmpty) look(ctx context.Context) (l rest, err error) {
 		}
 		info := c.CachedInfo()
 		var paused bool
-		var reserved int64
-		if err := u.conn.QueryRow(ctx, pausedSQL, u.Stream, name, Forever, streams.Filters(info.Config)).Scan(&paused, &reserved); err != nil {
+		var inPostgres int64
+		if err := u.conn.QueryRow(ctx, pausedSQL, u.Stream, name, Forever, streams.Filters(info.Config)).Scan(&paused, &inPostgres); err != nil {
 			return l, fmt.Errorf("check whether consumer %s is paused: %w", name, err)
 		}
 		if paused || info.PauseRemaining > Forever {
-			l.paused += int64(info.NumPending) + reserved
+			l.paused += int64(info.NumPending) + inPostgres
 		} else {
-			l.inStream += int64(info.NumPending) + reserved
+			l.inStream += int64(info.NumPending) + inPostgres
 		}
 		l.begun += int64(info.NumAckPending)
 		subjects = append(subjects, streams.Filters(info.Config)...)
