@@ -111,3 +111,60 @@ func TestWindow_GrowsUnderALongTimeoutOnlyIfConcurrencyDoesNotSlowTheService(t *
 		}
 	}
 }
+
+func TestWindow_StaysWideOnceACallHasOvertakenTheCallsThatHang(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := NewWindow(32, false, CallTimeout)
+		for w.Running() < 20 {
+			if w.Enter() == nil {
+				time.Sleep(time.Second)
+			}
+		}
+		leave := w.Enter()
+		w.Grow(w.Running(), time.Millisecond)
+		leave()
+		if size := w.Size(); size != 22 {
+			t.Errorf("the window has the size %d beside 20 calls that hang, want 22", size)
+		}
+	})
+}
+
+func TestWindow_DoesNotWidenSoonAfterItHasShrunk(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := NewWindow(32, false, CallTimeout)
+		w.Shrink(0)
+		w.Enter()
+		if time.Sleep(reopenAfter - time.Second); w.Size() != 1 {
+			t.Errorf("the window has the size %d, want 1", w.Size())
+		}
+	})
+}
+
+func TestWindow_KeepsABurstFromAServerThatRunsOneCallAtATime(t *testing.T) {
+	t.Parallel()
+	for each, most := range map[time.Duration]int{2 * time.Second: 12, 7 * time.Second: 5, 10 * time.Second: 8, 20 * time.Second: 16} {
+		synctest.Test(t, func(t *testing.T) {
+			w := NewWindow(32, false, CallTimeout)
+			var ends []func()
+			for range 100 {
+				for until := time.Now().Add(each); time.Now().Before(until); time.Sleep(time.Second) {
+					for leave := w.Enter(); leave != nil; leave = w.Enter() {
+						began, concurrent := time.Now(), w.Running()
+						ends = append(ends, func() {
+							w.Succeeded(time.Since(began))
+							w.Grow(concurrent, time.Since(began))
+							leave()
+						})
+					}
+				}
+				if len(ends) > most {
+					t.Fatalf("a server that needs %v per call has %d concurrent calls, want at most %d", each, len(ends), most)
+				}
+				ends[0]()
+				ends = ends[1:]
+			}
+		})
+	}
+}

@@ -16,6 +16,9 @@ import (
 // about the same for one message as for ten, and concurrent transactions slow each other down.
 const joinWait = 5 * time.Millisecond
 
+// windowPoll is how often a queue checks a full window again. A window can widen while no call starts or ends.
+const windowPoll = 250 * time.Millisecond
+
 // Queue groups deliveries into batches. Only one batch at a time contains messages of a given key, which keeps them in
 // order.
 type Queue struct {
@@ -32,9 +35,9 @@ type Queue struct {
 	waiting    int            // the number of messages in line
 	dispatched int            // the number of messages that have left the line since the last call of Delayed
 	keys       map[key]*chain // the chain of each key that has waiting or running messages
+	paused     bool           // while true, no batches are dispatched
+	late       *time.Timer    // fires when joinWait or windowPoll has passed
 	share      share
-	paused     bool        // while true, no batches are dispatched
-	late       *time.Timer // fires when joinWait has passed
 }
 
 // chain holds the waiting messages of one key, or a single message without a key.
@@ -213,6 +216,9 @@ func (q *Queue) begin() {
 			return
 		}
 		if !q.admit() {
+			if q.windowed {
+				q.late.Reset(windowPoll)
+			}
 			return
 		}
 		q.idle, q.busy, q.unfinished = q.idle-1, q.busy+1, q.unfinished+1
