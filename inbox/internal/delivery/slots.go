@@ -51,6 +51,8 @@ func (s *Slots) Check() error {
 
 // Slot is the slot of one goroutine, and only that goroutine may use it.
 type Slot struct {
+	OnPassOn func() // if not nil, is called before another goroutine takes over the slot
+
 	of      *Slots
 	token   chan struct{} // the semaphore that the goroutine holds
 	replace func()
@@ -95,6 +97,9 @@ func (s *Slot) Leave() {
 
 // passOn exchanges the slot for a token that the caller has acquired in another semaphore.
 func (s *Slot) passOn(acquired chan struct{}) {
+	if s.OnPassOn != nil {
+		s.OnPassOn()
+	}
 	<-s.token
 	s.token = acquired
 	s.replace()

@@ -55,17 +55,19 @@ func (c *Caller) Run(ctx context.Context, slot *delivery.Slot) {
 	defer recording.Wait()
 	for batch := c.Queue.Take(c.Open.Done()); batch != nil; batch = c.Queue.Take(c.Open.Done()) {
 		d := batch[0]
-		leave := d.LeaveWindow
+		leave, leaveQuota := d.LeaveWindow, d.LeaveQuota
 		leaveWindow := sync.OnceFunc(func() {
 			c.Queue.Vacate(d)
 			leave()
 		})
+		slot.OnPassOn = leaveQuota
 		d.Slot, d.Vacate = slot, func() {
 			leaveWindow()
 			slot.Leave()
 		}
 		c.run(ctx, batch, &recording)
 		leaveWindow()
+		leaveQuota()
 		if slot.IsFreed() {
 			return
 		}

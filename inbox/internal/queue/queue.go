@@ -58,7 +58,7 @@ func New(n, limit int) *Queue {
 }
 
 // UseWindows makes a queue of external calls hold back a message while its handler's window is full. The processor that takes a message
-// must call its LeaveWindow. UseWindows must be called before the first Put.
+// must call its LeaveWindow and LeaveQuota. UseWindows must be called before the first Put.
 func (q *Queue) UseWindows() { q.windowed = true }
 
 // Share adds the shared limit l to a queue that uses windows, so that the queue also holds back messages while l is full.
@@ -240,7 +240,7 @@ func (q *Queue) admitFirst(retry bool) bool {
 			continue
 		}
 		if q.windowed {
-			if d.LeaveWindow = q.enter(d.Handler); d.LeaveWindow == nil {
+			if d.LeaveWindow, d.LeaveQuota = q.enter(d.Handler); d.LeaveWindow == nil {
 				full = d.Handler
 				continue
 			}
@@ -253,21 +253,26 @@ func (q *Queue) admitFirst(retry bool) bool {
 	return false
 }
 
-// enter admits a call of h to its window and to the shared limit. It returns nil if either of them is full.
-func (q *Queue) enter(h *delivery.Handler) (leave func()) {
+// enter admits a call of h to its quota, its window and the shared limit. It returns nil if any of them is full.
+func (q *Queue) enter(h *delivery.Handler) (leave, leaveQuota func()) {
+	if leaveQuota = h.Quota.Enter(); leaveQuota == nil {
+		return nil, nil
+	}
 	leaveWindow := h.Window.Enter()
 	if leaveWindow == nil {
-		return nil
+		leaveQuota()
+		return nil, nil
 	}
 	leaveShared := q.shared.Enter(h.Subject, q)
 	if leaveShared == nil {
 		leaveWindow()
-		return nil
+		leaveQuota()
+		return nil, nil
 	}
 	return func() {
 		leaveWindow()
 		leaveShared()
-	}
+	}, leaveQuota
 }
 
 // Empty removes and returns all deliveries that no processor has taken.

@@ -8,6 +8,18 @@ import (
 	"sync"
 )
 
+// reserveFrom is the smallest number of calls of which one is reserved. A smaller number would lose too much of its throughput.
+const reserveFrom = 8
+
+// PerHandler returns how many of size concurrent calls one of the given number of handlers may hold. The last call is reserved for the
+// other handlers, so that a handler whose calls hang does not block them.
+func PerHandler(size, handlers int) int {
+	if size >= reserveFrom && handlers > 1 {
+		return size - 1
+	}
+	return size
+}
+
 // Waiter is a queue that could not start a call because the limit was reached.
 type Waiter interface {
 	// Wake tells the queue to try again.
@@ -20,11 +32,14 @@ type Limit struct {
 
 	mu            sync.Mutex
 	size, running int
-	waiters       []Waiter // in the order in which they were refused, so that queues take turns
+	bySubject     map[string]int // the running calls of each handler
+	waiters       []Waiter       // in the order in which they were refused, so that queues take turns
 }
 
-// New returns a limit of size calls for the handlers of subjects.
-func New(size int, subjects []string) *Limit { return &Limit{size: size, subjects: subjects} }
+// New returns a limit of size calls for the handlers of subjects. Each of them may hold as many as PerHandler allows.
+func New(size int, subjects []string) *Limit {
+	return &Limit{size: size, subjects: subjects, bySubject: map[string]int{}}
+}
 
 type key struct{}
 
@@ -45,25 +60,32 @@ func (l *Limit) Enter(subject string, w Waiter) (leave func()) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.running >= l.size {
+	if l.running >= l.size || l.bySubject[subject] >= PerHandler(l.size, len(l.subjects)) {
 		if !slices.Contains(l.waiters, w) {
 			l.waiters = append(l.waiters, w)
 		}
 		return nil
 	}
 	l.running++
-	return sync.OnceFunc(func() { l.change(func() { l.running-- }) })
+	l.bySubject[subject]++
+	return sync.OnceFunc(func() {
+		l.change(func() {
+			l.running--
+			l.bySubject[subject]--
+		})
+	})
 }
 
 // Resize changes the limit. It does not affect the calls that are running.
 func (l *Limit) Resize(size int) { l.change(func() { l.size = size }) }
 
-// change calls apply, and then wakes waiters for as long as there is room.
+// change calls apply, and then wakes waiters for as long as there is room. It wakes each of them only once, because a waiter that may not
+// use the reserved call is refused again although there is room.
 func (l *Limit) change(apply func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	apply()
-	for l.running < l.size && len(l.waiters) > 0 {
+	for n := len(l.waiters); n > 0 && l.running < l.size && len(l.waiters) > 0; n-- {
 		w := l.waiters[0]
 		l.waiters = slices.Delete(l.waiters, 0, 1)
 		l.mu.Unlock() // Wake calls Enter

@@ -46,3 +46,27 @@ func TestLimit_ServesQueuesInTurnAndFollowsItsSize(t *testing.T) {
 	l.Resize(2)
 	want("aababb")
 }
+
+func TestLimit_KeepsTheLastOfEightCallsForAnotherHandler(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		size, want int
+		subjects   []string
+	}{
+		"eight calls": {8, 7, []string{"job", "other"}},
+		"seven calls": {7, 7, []string{"job", "other"}},
+		"one handler": {8, 8, []string{"job"}},
+	} {
+		var started string
+		var leave func()
+		l := New(tt.size, tt.subjects)
+		b := &backlog{"a", l, &started, &leave}
+		b.Wake()
+		if leave(); len(started) != tt.want+1 {
+			t.Errorf("%s: %d calls have started after one has ended, want %d", name, len(started), tt.want+1)
+		}
+		if tt.want < tt.size && l.Enter("other", b) == nil {
+			t.Errorf("%s: the other handler was refused", name)
+		}
+	}
+}
