@@ -5,6 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/jetboxhq/jetbox"
 	"github.com/jetboxhq/jetbox/inbox"
@@ -69,4 +70,56 @@ func TestCalls_AreNotReservedInASmallQueueOrForTransactions(t *testing.T) {
 		t.Cleanup(s.release)
 		s.awaitCalls(t, int64(calls))
 	}
+}
+
+func TestCalls_ThatIgnoreTheirTimeoutDoNotTakeTheReservedCall(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	e.publishNumbers(20, noKey)
+	cfg, s := e.config(), e.silent()
+	defer s.release()
+	cfg.Calls = 8
+	e.start(cfg, s.Limit(inbox.Limits{Timeout: 50 * time.Millisecond, FreeSlotAfter: 200 * time.Millisecond}), e.healthy())
+	s.awaitCalls(t, 15) // eight calls have given up their slots, and seven cannot
+	e.publish("other", "1")
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox`)
+	if n := s.calls.Load(); n != 15 {
+		t.Errorf("the handler has %d calls, want 15", n)
+	}
+}
+
+func TestCalls_OfAnotherHandlerRunBehindTheBacklogOfASilentHandler(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	for name, key := range map[string]func(int) string{"without keys": noKey, "with one key": func(int) string { return "k" }} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			e := newEnv(t)
+			e.publishNumbers(2000, key)
+			e.publish("other", "1")
+			cfg, s := e.config(), e.silent()
+			defer s.release()
+			cfg.Calls = 8
+			e.start(cfg, s.Handler, e.healthy())
+			e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox`)
+		})
+	}
+}
+
+func TestCalls_ThatWereReadAheadGoToAnIdleWorker(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	e.publishNumbers(200, noKey)
+	cfg, s := e.config(), e.silent()
+	defer s.release()
+	cfg.Calls = 8
+	e.start(cfg, s.Handler, e.healthy())
+	s.awaitCalls(t, 7)
+	testenv.Eventually(t, "the worker to read ahead", func() bool { return e.consumerInfo().NumAckPending == 200 })
+	idle := e.silent()
+	idle.release()
+	e.start(cfg, idle.Handler, e.healthy())
+	e.eventuallyCount(200-7, `SELECT count(*) FROM jetbox.inbox`)
 }

@@ -19,17 +19,25 @@ const (
 	maxSkipped    = 1024 // the upper limit of inflight.skipped
 )
 
+const (
+	// MaxReadAhead is how many messages a worker holds beyond its capacity while they are waiting for stalled handlers.
+	MaxReadAhead = 5000
+	// readAheadStep is how far the read-ahead may exceed the stalled messages, which are counted only at intervals.
+	readAheadStep = 256
+)
+
 // inflight tracks the unacknowledged deliveries. Their number limits how many more the worker requests from NATS.
 type inflight struct {
 	limit, maxLimit int
 	maxBytes        int
-	freed           chan struct{} // signaled when a delivery is settled
+	freed           chan struct{} // signaled when a delivery is settled, or the read-ahead grows
 
 	mu      sync.Mutex
 	all     map[jetstream.Msg]*delivery.Delivery
 	retries int // the deliveries in all that were fetched from Postgres, which have a limit of their own
 	bytes   int
 	settled delivery.RecentCount
+	ahead   int // how many deliveries do not count toward the limit: see readAhead
 	skipped int // grows while deliveries are settled without running, as after a bulk cancellation, and shrinks quickly otherwise
 }
 
@@ -88,7 +96,7 @@ func (f *inflight) waitForRoom(ctx context.Context, backlogged func() bool) (roo
 		limited, cancel := context.WithTimeout(ctx, maxRefillWait)
 		f.wait(limited, func() bool {
 			limit := max(min(f.limit+f.settled.At(time.Now()), f.maxLimit), f.skipped/4) // skipped deliveries need no call slot
-			if room = limit - len(f.all) + f.retries; f.bytes >= f.maxBytes {
+			if room = limit + f.ahead + f.retries - len(f.all); f.bytes >= f.maxBytes {
 				room = 0
 			}
 			plenty = room > 0 && room >= limit/2
@@ -100,6 +108,23 @@ func (f *inflight) waitForRoom(ctx context.Context, backlogged func() bool) (roo
 		}
 	}
 	return 0
+}
+
+// readAhead makes room beyond the given number of deliveries, which are waiting for stalled handlers. NATS delivers in order, so the
+// worker reaches the messages of its other handlers only by holding those that come first. The limit on bytes still applies.
+func (f *inflight) readAhead(stalled int, mayGrow bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	ahead := 0
+	if stalled > 0 { // the step is not smaller than a small limit, which hung calls that have given up their slots can fill by themselves
+		ahead = min(stalled+min(max(stalled, f.limit), readAheadStep), MaxReadAhead)
+	}
+	if ahead <= f.ahead {
+		f.ahead = ahead
+	} else if mayGrow {
+		f.ahead = ahead
+		wait.Signal(f.freed)
+	}
 }
 
 // isFull reports whether the payloads in flight have reached their limit.

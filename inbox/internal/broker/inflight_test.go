@@ -141,3 +141,24 @@ func TestInflight_UsesItsLastRoomUnlessTheWorkerIsBacklogged(t *testing.T) {
 		}
 	})
 }
+
+func TestInflight_ReadsAheadOfStalledMessagesWithinItsLimits(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f := newInflight(10, 10)
+		fill := func(mayGrow bool) int {
+			for range 100 {
+				f.readAhead(f.len(), mayGrow)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				for range f.waitForRoom(ctx, new(atomic.Bool).Load) {
+					f.add(&delivery.Delivery{Message: delivery.Message{Msg: &fakeMsg{}}})
+				}
+				cancel()
+			}
+			return f.len()
+		}
+		if crowded, free := fill(false), fill(true); crowded != 10 || free != 10+MaxReadAhead {
+			t.Errorf("the worker holds %d messages of a crowded consumer and %d otherwise, want 10 and %d", crowded, free, 10+MaxReadAhead)
+		}
+	})
+}

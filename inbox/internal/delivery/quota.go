@@ -3,6 +3,7 @@ package delivery
 import (
 	"sync"
 	"sync/atomic"
+	"time"
 )
 
 // Quota limits how many of a queue's Slots one handler may occupy. Unlike a Window, it counts a call that ignores its timeout for as long
@@ -26,4 +27,12 @@ func (q *Quota) Enter() (leave func()) {
 		}
 	}
 	return nil
+}
+
+// isInUse reports whether the handler has a quota, and occupies a slot.
+func (q *Quota) isInUse() bool { return q != nil && q.held.Load() > 0 }
+
+// IsStalled reports whether h has running calls in a queue with a reserved call, and none of its calls has succeeded for the duration d.
+func (h *Handler) IsStalled(d time.Duration) bool {
+	return h != nil && h.Quota.isInUse() && time.Since(h.Window.lastSuccess()) >= d
 }

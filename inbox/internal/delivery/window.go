@@ -32,6 +32,7 @@ type Window struct {
 	widened   int           // if not zero, replaces size until the next call ends
 	movedAt   time.Time     // when a call last started or ended
 	reopensAt time.Time     // in the future if the window has recently shrunk
+	successAt time.Time     // when a call last succeeded
 	quickAt   time.Time     // when a call last succeeded within half of its timeout
 	quickest  time.Duration // the duration of the quickest successful call, or zero
 }
@@ -112,12 +113,18 @@ func (w *Window) Grow(concurrent int, took time.Duration) {
 
 // Succeeded is called when a call has succeeded.
 func (w *Window) Succeeded(took time.Duration) {
-	if took > w.timeout/2 {
-		return
-	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.quickAt, w.quickest = time.Now(), min(cmp.Or(w.quickest, took), took)
+	w.successAt = time.Now()
+	if took <= w.timeout/2 {
+		w.quickAt, w.quickest = w.successAt, min(cmp.Or(w.quickest, took), took)
+	}
+}
+
+func (w *Window) lastSuccess() time.Time {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.successAt
 }
 
 // TimedOut is called when a call that began at the given time has timed out. It shrinks the window only if the service may be overloaded:

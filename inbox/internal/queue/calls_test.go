@@ -43,3 +43,26 @@ func TestQueue_StartsAJobWithin30SecondsBehindCallsThatHang(t *testing.T) {
 		})
 	}
 }
+
+func TestQueue_CountsMessagesAsStalledOnlyWhileTheirHandlerDoesNotSucceed(t *testing.T) {
+	t.Parallel()
+	for _, key := range []string{"", "k"} {
+		synctest.Test(t, func(t *testing.T) {
+			q := newCalls(8)
+			h := &delivery.Handler{Outside: true, Skips: &delivery.Skips{}, Window: delivery.NewWindow(1, true, time.Hour), Quota: delivery.NewQuota(7)}
+			putCalls(q, h, key, 21)
+			q.Take(nil)
+			early := q.Stalled()
+			time.Sleep(stallAfter)
+			silent := q.Stalled()
+			h.Window.Succeeded(time.Second)
+			if recovered := q.Stalled(); early != 0 || silent != 20 || recovered != 0 {
+				t.Errorf("key %q: %d, %d and %d messages are stalled, want 0, 20 and 0", key, early, silent, recovered)
+			}
+			time.Sleep(stallAfter)
+			if stuck, released := q.Stuck(), len(q.Release(20)); stuck != 20 || released != 20 || len(q.Empty()) != 0 {
+				t.Errorf("key %q: %d messages are stuck and %d were released, want all 20", key, stuck, released)
+			}
+		})
+	}
+}
