@@ -105,7 +105,7 @@ worker:
   calls: 32 # the most concurrent HTTP requests and commands; omit this key to let each handler start with 4
   # handler_timeout: 1m # an attempt fails after this time; the default is 10m, or 30s for a handler that holds a transaction
   ack_wait: 30s # how long NATS waits for an unresponsive worker before it redelivers a message (ACK_WAIT)
-  # max_attempts: 5 # attempts for the handlers without limits of their own; by default, a job is retried for a day
+  # max_attempts: 5 # attempts for the handlers without limits of their own; by default, a job is retried for almost a day
   retry_delay: 1s # the delay before the first retry; it doubles with each further retry
   unhandled_timeout: 1d # how long a job waits for a worker that handles its subject before it becomes a dead letter
   # How long the inbox keeps finished messages. An older message becomes a dead letter, unless
@@ -127,7 +127,7 @@ worker:
   #     sql: app.send_email # CREATE FUNCTION app.send_email(m jetbox.message) RETURNS json …
   #     role: app_worker # run the function with this role's privileges instead of the worker's
   #     own_transaction: true # false runs many jobs in one transaction, which is faster, but they share now(), locks and settings
-  #     give_up_after: 3d # retry a failing message for this long, instead of a day
+  #     give_up_after: 3d # retry a failing message for this long, instead of almost a day
   #     retry_delay: 10s # the delay before the first retry of this handler
   #     max_retry_delay: 1h # the delay doubles up to this value
   #   - subject: jobs.invoice

@@ -34,13 +34,13 @@ func (e *env) failedBefore(id uuid.UUID, attempt, hours int) {
 		UNION ALL SELECT $1, 'w', 0, 'busy', 'deferred', now(), now(), now() - $3 * interval '1 hour' WHERE $2 = 0`, id, attempt, hours)
 }
 
-func TestWorker_RetriesForADayOfFailedAttemptsByDefault(t *testing.T) {
+func TestWorker_RetriesForAlmostADayOfFailedAttemptsByDefault(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
 	fresh, young, old := e.publish("a", "0"), e.publish("a", "0"), e.publish("a", "0")
 	deferredFirst, deferredLater, busy := e.publish("a", "0"), e.publish("a", "0"), e.publish("busy", "0")
-	e.failedBefore(young, 1, 23)
-	e.failedBefore(old, 1, 25)
+	e.failedBefore(young, 1, 22)
+	e.failedBefore(old, 1, 23)
 	e.failedBefore(deferredFirst, 0, 100)
 	e.failedBefore(deferredLater, 1, 100)
 	e.failedBefore(deferredLater, 0, 99)

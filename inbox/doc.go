@@ -25,7 +25,7 @@
 //
 // # What counts as an attempt
 //
-// An attempt counts when its failure is on record in jetbox.failed_attempt. A message becomes a dead letter after failing for a day,
+// An attempt counts when its failure is on record in jetbox.failed_attempt. A message becomes a dead letter after failing for almost a day,
 // or at the limit that MaxAttempts or GiveUpAfter sets.
 // The broker's own count also rises when Postgres was away, a worker stopped, or an acknowledgement was lost. So it
 // only shows that a message may have killed a worker. Such a message gets a record before it runs, which its outcome

@@ -16,9 +16,9 @@ import (
 // maxRuns limits how often Process runs a message whose handler keeps returning Busy or Snooze.
 const maxRuns = 1000
 
-// perAttempt is how much of the default retry period each failed attempt uses in Process, whatever its delay is. A failing job therefore
+// defaultRetries is how many failed attempts use up the default retry period in Process, whatever their delays are. A failing job therefore
 // becomes a dead letter quickly, and after the same number of attempts each time.
-const perAttempt = delivery.DefaultPeriod / 40
+const defaultRetries = 40
 
 // Process runs m as a worker with this configuration would, but without NATS, and retries it immediately until it stops
 // failing or becomes a dead letter. Each attempt runs in its own transaction of db. Process is the basis of package jetboxtest, which
@@ -53,7 +53,7 @@ func (c WorkerConfig) Process(ctx context.Context, db interface {
 			waited += d.Outcome.Delay
 		}
 		if d.Outcome.Kind == delivery.Retry {
-			attempted += perAttempt
+			attempted += (d.Handler.Limits.DefaultPeriod() + defaultRetries - 1) / defaultRetries
 		}
 	}
 }

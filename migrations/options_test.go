@@ -36,18 +36,29 @@ func TestAfter_RefusesAPayloadWhoseFieldTheCountsWouldHide(t *testing.T) {
 	}
 }
 
-func TestFail_RetriesForADayUnlessAttemptsAreLimited(t *testing.T) {
+func TestFail_RetriesForAlmostADayUnlessAttemptsAreLimited(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
 	const failSQL = `SELECT coalesce(dead, '') FROM jetbox.fail('own', 'order-17', 'jobs.a', 'no route', '', '{}')`
 	for range 8 {
 		if dead := testenv.Value[string](t, db, failSQL); dead != "" {
-			t.Fatalf("the job became a dead letter within a day: %s", dead)
+			t.Fatalf("the job became a dead letter too early: %s", dead)
 		}
 	}
-	must(t, db, `UPDATE jetbox.failed_attempt SET failed_at = failed_at - interval '1 day'`)
-	if dead := testenv.Value[string](t, db, failSQL); dead != "attempt 9 failed, and the message has been failing for a day: no route" {
-		t.Errorf("after a day, the reason is %q", dead)
+	must(t, db, `UPDATE jetbox.failed_attempt SET failed_at = failed_at - interval '22.5 hours'`)
+	if dead := testenv.Value[string](t, db, failSQL); dead != "attempt 9 failed, and the message has been failing for 22.5 hours: no route" {
+		t.Errorf("after 22.5 hours, the reason is %q", dead)
+	}
+}
+
+func TestFail_SchedulesTheLastAttemptWithin23HoursOfTheFirst(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	const minutesSQL = `SELECT ceil(retry_ms / 60000.0)::int FROM jetbox.fail('own', 'order-17', 'jobs.a', 'no route', '', '{}', retry_after => '2 days')`
+	first := testenv.Value[int](t, db, minutesSQL)
+	must(t, db, `UPDATE jetbox.failed_attempt SET failed_at = failed_at - interval '22 hours'`)
+	if last := testenv.Value[int](t, db, minutesSQL); first != 22*60+30 || last < 1 || last > 30 {
+		t.Errorf("the delay is %d minutes at first and %d after 22 hours, want 1350 and at most 30", first, last)
 	}
 }
 

@@ -128,9 +128,10 @@ END $$;
 
 -- fail records a failed attempt at a message, after its transaction was rolled back. It
 -- returns in how many milliseconds the broker is to deliver the message again. After
--- max_attempts, or without that limit a day after the first failure, it makes a dead letter instead, and returns why: the consumer then terminates
+-- max_attempts, or without that limit 22.5 hours after the first failure, it makes a dead letter instead, and returns why: the consumer then terminates
 -- the message. payload and headers are as they arrived; a header's value is a string or a
--- list of strings. The delays are those of the Go worker, unless retry_after is given.
+-- list of strings. The delays are those of the Go worker, unless retry_after is given. No delay extends beyond
+-- the 22.5 hours, so the last attempt starts within 23 hours of the first, while a service still remembers its idempotency key.
 CREATE OR REPLACE FUNCTION jetbox.fail(consumer text, message_id text, subject text, error text, payload bytea, headers json,
 	max_attempts int DEFAULT NULL, retry_after interval DEFAULT NULL, OUT retry_ms int, OUT dead text)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off AS $$
@@ -140,6 +141,7 @@ DECLARE
 	why CONSTANT text := jetbox.shorten(coalesce(error, 'the consumer gave no reason'), 8192);
 	last int;
 	failing_for interval;
+	period CONSTANT interval := '22.5 hours';
 BEGIN
 	SELECT format('its ID %s belongs to a job on %s, so this job on %s was given a new ID: redrive it to run it', f.twin, f.first, fail.subject) INTO dead
 	FROM jetbox.first_subjects(ARRAY[id], fail.consumer) AS f (twin, first) WHERE f.first <> fail.subject;
@@ -152,10 +154,13 @@ BEGIN
 		FROM jetbox.failed_attempt f WHERE f.message_id = id AND jetbox.shares_history(fail.consumer, f.consumer);
 		retry_ms := 1000 * least(2000000, coalesce(extract(epoch FROM retry_after),
 			least(CASE WHEN max_attempts IS NULL THEN 3600 ELSE 300 END, 2 ^ least(last - 1, 12)) * (1 + random()) / 2)); -- at most 23 days
+		IF max_attempts IS NULL THEN
+			retry_ms := least(retry_ms, greatest(0, ceil(1000 * extract(epoch FROM period - failing_for))));
+		END IF;
 		INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, kind, error, retry_at)
 		VALUES (id, fail.consumer, last, 'failed', why, clock_timestamp() + retry_ms * interval '1 millisecond')
 		ON CONFLICT ON CONSTRAINT failed_attempt_pkey DO UPDATE SET kind = excluded.kind, error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.retry_at;
-		IF coalesce(last < max_attempts, failing_for < '1 day') THEN
+		IF coalesce(last < max_attempts, failing_for < period) THEN
 			PERFORM jetbox.give_back(ARRAY[id], ARRAY[retry_ms * interval '1 millisecond']);
 			RETURN;
 		END IF;
@@ -165,7 +170,7 @@ BEGIN
 			RETURN;
 		END IF;
 		DELETE FROM jetbox.inbox i WHERE i.message_id = id AND i.consumer = fail.consumer AND i.day = born;
-		dead := CASE WHEN max_attempts IS NULL THEN format('attempt %s failed, and the message has been failing for a day: ', last)
+		dead := CASE WHEN max_attempts IS NULL THEN format('attempt %s failed, and the message has been failing for 22.5 hours: ', last)
 			ELSE format('attempt %s of %s failed: ', last, greatest(last, max_attempts)) END || jetbox.shorten(split_part(why, chr(10), 1), 1000);
 	ELSE
 		dead := 'its ID is too old or too new to know whether it was processed';

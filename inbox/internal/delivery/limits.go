@@ -7,8 +7,13 @@ import (
 )
 
 const (
-	// DefaultPeriod is how long a failing message is retried if neither MaxAttempts nor GiveUpAfter is set.
-	DefaultPeriod = 24 * time.Hour
+	// lastStart is the time from the start of a message's first attempt within which its last attempt starts by default. Many services
+	// remember an idempotency key for 24 hours, and would execute a later request again.
+	lastStart = 23 * time.Hour
+	// lateStart is how long after it is due the last attempt may start, without exceeding lastStart.
+	lateStart = 10 * time.Minute
+	// shortestPeriod is the default retry period of a handler whose attempts may take many hours.
+	shortestPeriod = 12 * time.Hour
 	// TransactionTimeout is the default timeout of a call that holds a transaction, and therefore locks.
 	TransactionTimeout = 30 * time.Second
 	// CallTimeout is the default timeout of any other call.
@@ -49,6 +54,19 @@ func (l Limits) withDefaults(worker Limits, holdsNoTransaction bool) Limits {
 // expired reports whether a message that has been failing or deferred for the duration d has reached GiveUpAfter.
 func (l Limits) expired(d time.Duration) bool { return l.GiveUpAfter > 0 && d >= l.GiveUpAfter }
 
+// DefaultPeriod returns how long a message is retried after its first failure if neither MaxAttempts nor GiveUpAfter is set. That is
+// 22.5 hours, unless an attempt may take longer than CallTimeout.
+//
+// The period leaves room for two attempts within lastStart: the first, which starts before the period, and the one before the last,
+// whose retry delay can be based on the time at which it started.
+func (l Limits) DefaultPeriod() time.Duration {
+	attempt := max(l.Timeout, CallTimeout)
+	if l.AnswerWithin < lastStart { // after a longer wait, even the second attempt is too late, so a shorter period would not help
+		attempt = max(attempt, l.AnswerWithin)
+	}
+	return max(lastStart-lateStart-2*attempt, shortestPeriod)
+}
+
 // hasDefaultPeriod reports whether only DefaultPeriod limits the retries. Unlike GiveUpAfter, it counts only failed attempts.
 func (l Limits) hasDefaultPeriod() bool { return l.GiveUpAfter == 0 && l.MaxAttempts == unlimited }
 
@@ -56,7 +74,7 @@ func (l Limits) hasDefaultPeriod() bool { return l.GiveUpAfter == 0 && l.MaxAtte
 // latest failed attempt. The length is zero if only the number of attempts is limited.
 func (l Limits) period(h *History) (length, used, usedAtFailure time.Duration) {
 	if l.hasDefaultPeriod() {
-		return DefaultPeriod, h.AttemptedFor, h.AttemptSpan
+		return l.DefaultPeriod(), h.AttemptedFor, h.AttemptSpan
 	}
 	return l.GiveUpAfter, h.FailingFor, h.FailureSpan
 }

@@ -78,3 +78,26 @@ func TestConclude_VariesTheDelayOfMessagesThatAnotherWorkerHandles(t *testing.T)
 		t.Errorf("delays = %v, want them to differ, so that the messages are reordered", delays)
 	}
 }
+
+func TestDecide_StartsTheLastAttemptWithin23HoursOfTheFirstByDefault(t *testing.T) {
+	t.Parallel()
+	for _, own := range []Limits{{}, {Timeout: time.Second}, {Timeout: time.Hour}, {Timeout: 5 * time.Hour}, {AnswerWithin: 2 * time.Hour}} {
+		l := own.withDefaults(Limits{}, true)
+		for _, took := range []time.Duration{0, max(l.Timeout, l.AnswerWithin)} {
+			for delay := time.Minute; delay < 30*time.Hour; delay += 7 * time.Minute {
+				var started time.Duration // since the start of the first attempt
+				for h := (History{Attempt: 1}); ; h.Attempt++ {
+					h.AttemptedFor = max(started-took, 0)
+					o := Decide(&h, &Run{Failure: errors.New("broken")}, l, func(int, error) time.Duration { return delay })
+					if o.Kind == Dead {
+						break
+					}
+					started += took + o.Delay
+				}
+				if started < shortestPeriod || started+lateStart > 23*time.Hour {
+					t.Fatalf("with %+v, attempts of %v and delays of %v, the last attempt is due after %v", own, took, delay, started)
+				}
+			}
+		}
+	}
+}

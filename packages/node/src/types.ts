@@ -67,7 +67,7 @@ export interface JobOptions<Result = unknown, Refusal = unknown> extends Rule {
   timeZone?: string
   /** The time limit for one attempt. The default is ten minutes, or 30 seconds for a transactional job. */
   timeout?: string
-  /** How long a failing job is retried. The default is one day. */
+  /** How long a failing job is retried. By default, its last attempt starts within 23 hours of the first. */
   giveUpAfter?: string
   maxAttempts?: number
   /** The delay before the first retry, which grows with each failure. */

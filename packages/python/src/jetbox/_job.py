@@ -85,7 +85,7 @@ class Options(Rule, total=False):
     timeout: str
     """The limit for one attempt. The default is ten minutes, or 30 seconds for a transactional job."""
     give_up_after: str
-    """How long a failing job is retried. The default is one day."""
+    """How long a failing job is retried. By default, its last attempt starts within 23 hours of the first."""
     max_attempts: int
     retry_delay: str
     """The delay before the first retry, which doubles with each further retry. The default is one second."""
