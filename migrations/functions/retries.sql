@@ -16,6 +16,12 @@
 --   a time        is leased until then, or has been returned with that delay if leased_by is NULL
 --   'infinity'    has been published, because no worker polls its lane
 
+-- retry_time returns when a job that has failed at the given time is due. All but the shortest delays end on a tenth of a second, so that
+-- the relay gives turns to many retries at a time.
+CREATE OR REPLACE FUNCTION jetbox.retry_time(failed_at timestamptz, delay interval) RETURNS timestamptz LANGUAGE sql STABLE AS $$
+	SELECT CASE WHEN delay < '500 ms' THEN failed_at + delay ELSE date_bin('100 ms', failed_at + delay + interval '100 ms', timestamptz '2000-01-01 00:00+00') END
+$$;
+
 -- store_retries stores jobs without a turn until their next attempt, and returns the IDs of those that it has stored.
 CREATE OR REPLACE FUNCTION jetbox.store_retries(consumer text, ids uuid[], subjects text[], keys text[], headers text[], payloads text[], bytes bytea[], content_types text[],
 	streams text[], seqs bigint[], stored timestamptz[], delays interval[], lanes text[]) RETURNS SETOF uuid
@@ -26,7 +32,7 @@ DECLARE
 	this_era CONSTANT bigint := jetbox.current_era();
 BEGIN
 	RETURN QUERY WITH m AS MATERIALIZED (
-		SELECT m.*, began + m.delay AS due_at, EXISTS (
+		SELECT m.*, jetbox.retry_time(began, m.delay) AS due_at, EXISTS (
 			SELECT FROM jetbox.relay_stream s WHERE s.queue AND s.name = m.stream AND m.subject ~ s.takes
 				AND EXISTS (SELECT FROM jetbox.relay_lease l WHERE l.renewed_at > now() - interval '2 minutes') -- only a running relay gives turns
 				AND NOT EXISTS (SELECT FROM jetbox.postponed p WHERE p.message_id = m.id AND p.consumer = store_retries.consumer OFFSET 0)) AS by_relay

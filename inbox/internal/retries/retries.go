@@ -19,8 +19,9 @@ import (
 // The intervals between two polls. The interval starts at soonest whenever a retry is expected, and doubles while none arrives.
 const (
 	soonest     = 5 * time.Millisecond
-	whileWaits  = time.Second     // the longest interval while any job is waiting in Postgres
-	whileUnused = 5 * time.Second // otherwise
+	whileBusy   = 25 * time.Millisecond // the shortest interval while polls are finding several retries
+	whileWaits  = time.Second           // the longest interval while any job is waiting in Postgres
+	whileUnused = 5 * time.Second       // otherwise
 )
 
 const (
@@ -110,8 +111,11 @@ func (f *Fetcher) Run(ctx context.Context, db *pgxpool.Pool, subjects []string, 
 		default:
 			pause = whileUnused
 		}
-		failed = err != nil
-		if wait.Sleep(ctx, soonest) && wait.Within(ctx, f.expected, pause-soonest) {
+		least := soonest
+		if failed = err != nil; len(found) > 1 {
+			least = whileBusy
+		}
+		if wait.Sleep(ctx, least) && wait.Within(ctx, f.expected, pause-least) {
 			pause = soonest / 2
 		}
 	}
