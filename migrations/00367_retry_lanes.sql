@@ -9,7 +9,7 @@ CREATE INDEX waiting_lane ON jetbox.waiting (era, lane, fetch_at DESC, due_at) W
 ALTER TABLE jetbox.postponed
 	ADD COLUMN lane      text COLLATE "C" NOT NULL DEFAULT '',
 	ADD COLUMN leased_by uuid; -- the worker that has fetched the job, and holds it until due_at
-CREATE INDEX postponed_lane ON jetbox.postponed (consumer, lane, due_at);
+CREATE INDEX postponed_lane ON jetbox.postponed (consumer, lane, due_at, stream_seq);
 
 -- When a worker last asked for the due retries of each lane in jetbox.waiting.
 CREATE TABLE jetbox.retry_lane (

@@ -18,19 +18,19 @@ func failInLane(t *testing.T, db database.DB, subject string, n int, delay strin
 		SELECT message_id, 'w', 0, 'blocked', 'busy', due_at, subject, true FROM failed`, subject, n, delay)
 }
 
-const fetchSQL = `SELECT FROM jetbox.fetch_retries('w', gen_random_uuid(), '30 s', true, '^jobs[.]', '{w jobs.many, w jobs.few}', '{10, 10}')`
+const fetchSQL = `SELECT FROM jetbox.fetch_retries('w', gen_random_uuid(), '30 s', true, true, '^jobs[.]', '{w jobs.many, w jobs.few}', '{10, 10}')`
 
 func TestRetries_OfOneHandlerCostTheOthersNothing(t *testing.T) {
 	t.Parallel()
-	db := testenv.Database(t)
-	failInLane(t, db, "jobs.many", 10_000, "1 hour")
-	must(t, db, `ANALYZE jetbox.waiting`) // as the relay does
+	few, many := testenv.Database(t), testenv.Database(t)
+	failInLane(t, few, "jobs.many", 1, "1 hour")
+	failInLane(t, many, "jobs.many", 10_000, "1 hour")
 	for _, sql := range []string{
 		`SELECT jetbox.wake_jobs('w', '[{"prefix": "jobs.few", "subjects": "^jobs[.]few$", "key": "", "most": 25, "seconds": 0}]')`,
 		`SELECT jetbox.any_retries('w')`, fetchSQL, giveTurnsSQL,
 	} {
-		if pages := readsOf(t, db, sql); pages > 100 {
-			t.Errorf("%s has read %d pages", sql, pages)
+		if base, pages := readsOf(t, few, sql), readsOf(t, many, sql); pages > base+50 {
+			t.Errorf("%s has read %d pages beside one waiting job, and %d beside 10,000", sql, base, pages)
 		}
 	}
 }

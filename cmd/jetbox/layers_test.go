@@ -21,6 +21,7 @@ var layers = map[string]string{
 	"inbox/internal/running":    "call delivery store",
 	"inbox/internal/sqltx":      "",
 	"inbox/internal/store":      "broker delivery layout verdict",
+	"inbox/internal/retries":    "delivery store",
 	"inbox/internal/successors": "delivery store",
 	"inbox/internal/transact":   "call delivery renewal store verdict",
 	"inbox/internal/verdict":    "",

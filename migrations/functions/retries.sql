@@ -22,9 +22,10 @@ CREATE OR REPLACE FUNCTION jetbox.retry_time(failed_at timestamptz, delay interv
 	SELECT CASE WHEN delay < '500 ms' THEN failed_at + delay ELSE date_bin('100 ms', failed_at + delay + interval '100 ms', timestamptz '2000-01-01 00:00+00') END
 $$;
 
--- store_retries stores jobs without a turn until their next attempt, and returns the IDs of those that it has stored.
+-- store_retries stores jobs without a turn until their next attempt, and returns the IDs of those that it has stored. In jetbox.waiting, only
+-- the jobs for which retries is true get their lane.
 CREATE OR REPLACE FUNCTION jetbox.store_retries(consumer text, ids uuid[], subjects text[], keys text[], headers text[], payloads text[], bytes bytea[], content_types text[],
-	streams text[], seqs bigint[], stored timestamptz[], delays interval[], lanes text[]) RETURNS SETOF uuid
+	streams text[], seqs bigint[], stored timestamptz[], delays interval[], lanes text[], retries boolean[]) RETURNS SETOF uuid
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 #variable_conflict use_column
 DECLARE
@@ -36,11 +37,12 @@ BEGIN
 			SELECT FROM jetbox.relay_stream s WHERE s.queue AND s.name = m.stream AND m.subject ~ s.takes
 				AND EXISTS (SELECT FROM jetbox.relay_lease l WHERE l.renewed_at > now() - interval '2 minutes') -- only a running relay gives turns
 				AND NOT EXISTS (SELECT FROM jetbox.postponed p WHERE p.message_id = m.id AND p.consumer = store_retries.consumer OFFSET 0)) AS by_relay
-		FROM unnest(ids, subjects, keys, headers, payloads, bytes, content_types, streams, seqs, stored, delays, lanes)
-			AS m (id, subject, key, header, payload, body, content_type, stream, seq, stored_at, delay, lane)
+		FROM unnest(ids, subjects, keys, headers, payloads, bytes, content_types, streams, seqs, stored, delays, lanes, retries)
+			AS m (id, subject, key, header, payload, body, content_type, stream, seq, stored_at, delay, lane, is_retry)
 	), kept AS (
 		INSERT INTO jetbox.waiting (era, id, message_id, pattern, line, subject, key, headers, payload, payload_bytes, content_type, due_at, lane)
-		SELECT this_era, m.place, m.id, '', '', m.subject, nullif(m.key, ''), m.header::json, m.payload::json, m.body, nullif(m.content_type, ''), m.due_at, m.lane
+		SELECT this_era, m.place, m.id, '', '', m.subject, nullif(m.key, ''), m.header::json, m.payload::json, m.body, nullif(m.content_type, ''), m.due_at,
+			CASE WHEN m.is_retry THEN m.lane END
 		FROM (SELECT nextval('jetbox.outbox_id_seq') AS place, m.* FROM m WHERE m.by_relay ORDER BY m.seq) m ORDER BY m.id -- the new IDs preserve the stream order
 		ON CONFLICT (message_id) DO NOTHING
 		RETURNING message_id, due_at
@@ -49,7 +51,7 @@ BEGIN
 	), own AS (
 		INSERT INTO jetbox.postponed AS p (message_id, consumer, due_at, stream, stream_seq, stored_at, subject, key, headers, payload, payload_bytes, content_type, lane)
 		SELECT m.id, store_retries.consumer, m.due_at, m.stream, m.seq, m.stored_at, m.subject, nullif(m.key, ''), m.header::json, m.payload::json, m.body,
-			nullif(m.content_type, ''), coalesce(m.lane, '')
+			nullif(m.content_type, ''), m.lane
 		FROM m WHERE NOT m.by_relay ORDER BY m.id
 		ON CONFLICT (message_id, consumer) DO UPDATE SET due_at = excluded.due_at, lane = excluded.lane, parked_for = NULL, leased_by = NULL
 		WHERE p.subject = excluded.subject -- a twin stays in NATS
@@ -78,11 +80,12 @@ END $$;
 -- fetch_retries leases due jobs to a worker: for each of lanes, up to the number in rooms, and about 8 MB from each table.
 --
 --   reclaim    whether to take over jobs whose lease has expired
+--   adopt      whether to call adopt_postponed
 --   subjects   a regular expression for the subjects that the worker's queue receives
---   lanes      may include '', which stands for the jobs in jetbox.postponed that are not in the worker's other lanes
+--   lanes      includes '', which stands for the jobs in jetbox.postponed that are not in the worker's other lanes
 --
 -- turn is '' for a job from jetbox.postponed. was_leased says that the job's previous lease has expired.
-CREATE OR REPLACE FUNCTION jetbox.fetch_retries(consumer_name text, worker uuid, lease interval, reclaim boolean, subjects text, lanes text[], rooms int[])
+CREATE OR REPLACE FUNCTION jetbox.fetch_retries(consumer_name text, worker uuid, lease interval, reclaim boolean, adopt boolean, subjects text, lanes text[], rooms int[])
 RETURNS TABLE (lane text, message_id uuid, subject text, key text, headers text, payload text, payload_bytes bytea, content_type text,
 	turn text, has_rule boolean, was_leased boolean, stream text, stream_seq bigint, stored_at timestamptz)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
@@ -115,7 +118,7 @@ BEGIN
 		this := jetbox.next_lane(consumer_name, this);
 	END LOOP;
 
-	IF '' = ANY (lanes) THEN
+	IF adopt THEN
 		PERFORM jetbox.adopt_postponed(consumer_name, subjects);
 	END IF;
 	FOR this IN WITH RECURSIVE known (lane) AS (
@@ -129,7 +132,7 @@ BEGIN
 			SELECT p.ctid, p.leased_by, sum(p.size) OVER (ROWS UNBOUNDED PRECEDING) - p.size AS bytes_before FROM (
 				SELECT p.ctid, p.leased_by, coalesce(octet_length(p.payload::text), 0) + coalesce(octet_length(p.payload_bytes), 0) AS size
 				FROM jetbox.postponed p WHERE p.consumer = consumer_name AND p.lane = this AND p.due_at <= now() AND (reclaim OR p.leased_by IS NULL)
-				ORDER BY p.due_at LIMIT room FOR UPDATE SKIP LOCKED) p
+				ORDER BY p.due_at, p.stream_seq LIMIT room FOR UPDATE SKIP LOCKED) p
 		), leased AS (
 			UPDATE jetbox.postponed p SET due_at = clock_timestamp() + lease, leased_by = worker, parked_for = NULL
 			FROM due d WHERE p.ctid = d.ctid AND d.bytes_before < max_bytes RETURNING p.*, d.leased_by IS NOT NULL AS was_leased)
@@ -147,8 +150,8 @@ CREATE OR REPLACE FUNCTION jetbox.adopt_postponed(consumer_name text, subjects t
 		LIMIT 1000 FOR UPDATE SKIP LOCKED))
 $$;
 
--- set_leases makes each of ids fetchable after its length, if the worker still holds its lease. The worker keeps the lease until then if
--- kept is true. A locked row is skipped, because no other worker can fetch it either.
+-- set_leases renews or releases the leases that the worker still holds. The job ids[i] can be fetched again after lengths[i]. If kept[i] is
+-- true, the worker holds the lease until then. A locked row is skipped, because no other worker can fetch it either.
 CREATE OR REPLACE FUNCTION jetbox.set_leases(consumer_name text, worker uuid, ids uuid[], lengths interval[], kept boolean[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN

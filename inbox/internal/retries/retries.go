@@ -35,6 +35,7 @@ type Config struct {
 	Consumer    string
 	Handlers    []*delivery.Handler
 	Concurrency int           // the queue's number of concurrent transactions
+	Calls       int           // the queue's number of concurrent calls
 	Lease       time.Duration // how long after a worker's death another worker takes over its retries
 	Log         *slog.Logger
 }
@@ -87,14 +88,13 @@ func (f *Fetcher) Run(ctx context.Context, db *pgxpool.Pool, subjects []string, 
 	f.noteGap()
 	polling, cancel := wait.Drain(ctx, time.Second) // an interrupted poll could leave jobs leased
 	defer cancel()
-	var othersAt time.Time
+	var adoptedAt time.Time
 	for pause, failed := soonest, false; ctx.Err() == nil; {
 		r := store.RetryRequest{Stream: f.cfg.Stream, Worker: f.id, Lease: f.cfg.Lease, Subjects: subjects}
-		withOthers := time.Since(othersAt) > whileWaits
-		if withOthers {
-			othersAt = time.Now()
+		if r.Adopt = time.Since(adoptedAt) >= whileWaits; r.Adopt { // this reads the due jobs of other queues too
+			adoptedAt = time.Now()
 		}
-		f.fillIn(&r, withOthers, isPaused())
+		f.fillIn(&r, isPaused())
 		found, anyWaits, err := store.Store{Consumer: f.cfg.Consumer}.FetchRetries(polling, db, r)
 		for _, retry := range found {
 			f.hold(retry)
@@ -123,7 +123,7 @@ func (f *Fetcher) Run(ctx context.Context, db *pgxpool.Pool, subjects []string, 
 
 // fillIn adds to r how many retries of each lane the worker has room for: one more than it can run concurrently, plus about as many as
 // it has settled in the last 200 ms. A slow worker therefore leaves the rest to other workers.
-func (f *Fetcher) fillIn(r *store.RetryRequest, withOthers, isPaused bool) {
+func (f *Fetcher) fillIn(r *store.RetryRequest, isPaused bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	now := time.Now()
@@ -131,9 +131,9 @@ func (f *Fetcher) fillIn(r *store.RetryRequest, withOthers, isPaused bool) {
 	r.Reclaim = now.Sub(f.steadySince) > f.cfg.Lease/2
 	for name, l := range f.lanes {
 		slots := f.cfg.Concurrency
-		if l.handler == nil && !withOthers {
-			continue
-		} else if l.handler != nil && l.handler.Outside {
+		if l.handler == nil {
+			slots = max(slots, f.cfg.Calls)
+		} else if l.handler.Outside {
 			slots = l.handler.Window.Size()
 		}
 		room := max(min(slots+1+l.settled.At(now), maxRoom)-l.held, 0)

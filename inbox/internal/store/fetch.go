@@ -22,6 +22,7 @@ type RetryRequest struct {
 	Worker   uuid.UUID
 	Lease    time.Duration
 	Reclaim  bool
+	Adopt    bool
 	Subjects []string
 	Lanes    []string
 	Rooms    []int
@@ -38,7 +39,7 @@ const (
 	fetchRetriesSQL = `
 SELECT lane, message_id, subject, coalesce(key, '') AS key, headers, payload, payload_bytes, coalesce(content_type, '') AS content_type,
 	turn, has_rule, was_leased, stream, stream_seq, stored_at
-FROM jetbox.fetch_retries($1, $2, $3, $4, $5, $6, $7)`
+FROM jetbox.fetch_retries($1, $2, $3, $4, $5, $6, $7, $8)`
 )
 
 // FetchRetries leases due retries. anyWaits is false if no job at all is waiting in Postgres. If no retry is due, as is usual, it needs a
@@ -61,7 +62,7 @@ func (s Store) FetchRetries(ctx context.Context, db database.DB, r RetryRequest)
 	var rows []row
 	err = database.Transact(ctx, db, func(tx pgx.Tx) (err error) {
 		rows, err = database.Collect[row](ctx, tx, "fetch the due retries", fetchRetriesSQL,
-			s.Consumer, pgtype.UUID{Bytes: r.Worker, Valid: true}, r.Lease, r.Reclaim, wildcard.Pattern(r.Subjects), r.Lanes, r.Rooms)
+			s.Consumer, pgtype.UUID{Bytes: r.Worker, Valid: true}, r.Lease, r.Reclaim, r.Adopt, wildcard.Pattern(r.Subjects), r.Lanes, r.Rooms)
 		return err
 	})
 	if err != nil {
