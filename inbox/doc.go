@@ -35,6 +35,6 @@
 // An error of Postgres itself (no connection, a lost one, a COMMIT whose outcome is unknown, a deadlock, a
 // serialization failure, a standby, a full disk) does not count as an attempt. The worker tries again, and finds in the
 // inbox whether the COMMIT happened. An attempt counts only if the connection was lost in three transactions in a row
-// while the same message ran. If a handler fails for all messages alike, attempts do not count either
-// (internal/verdict).
+// while the same message ran. A busy reply (see Busy) and a wait for a lock do not count either. Every other error is an
+// attempt, however many messages are failing.
 package inbox

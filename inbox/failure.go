@@ -19,8 +19,8 @@ func RetryAfter(d time.Duration, err error) error { return verdict.RetryAfter(d,
 
 // Busy reports that the service that the handler calls is overloaded, for example an endpoint that responds with 429.
 // This does not count as a failed attempt: the message is retried after at least d, as often as necessary, and the
-// handler's other messages wait in the meantime. If d is zero, the worker chooses a delay between one second and one
-// minute. err may be nil.
+// handler's other messages wait in the meantime. If the message has a key, only the messages with that key wait. If d is zero,
+// the delay starts at one second, and doubles with each further busy reply, up to 15 seconds. err may be nil.
 func Busy(d time.Duration, err error) error { return verdict.Busy(d, err) }
 
 // Snooze returns an error that makes the worker call the handler again for this job after d, for example to check on something that is not

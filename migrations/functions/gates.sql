@@ -15,8 +15,8 @@
 --   most       the limit on the number of jobs
 --   seconds    only jobs that were deferred at least this long ago are woken
 --
--- A woken job counts as a requested retry, because the same gate may still be closed in another process. That would also take it past
--- the gate for its key, so it does not apply if busy_key is ''.
+-- Waking a job sets retried_at, as jetbox retry does, so that the job passes the same gate if it is still closed in another process. If
+-- busy_key is '', retried_at stays unchanged, because the job would otherwise also pass the gate for its own key.
 CREATE OR REPLACE FUNCTION jetbox.wake_jobs(consumer_name text, wakeups json) RETURNS TABLE (n int, woken int)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE

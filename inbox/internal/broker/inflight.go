@@ -116,7 +116,7 @@ func (f *inflight) readAhead(stalled int, mayGrow bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	ahead := 0
-	if stalled > 0 { // the step is not smaller than a small limit, which hung calls that have given up their slots can fill by themselves
+	if stalled > 0 { // hung calls that have released their slots can use up a small f.limit, so the step is at least f.limit, up to readAheadStep
 		ahead = min(stalled+min(max(stalled, f.limit), readAheadStep), MaxReadAhead)
 	}
 	if ahead <= f.ahead {

@@ -7,10 +7,10 @@ import (
 )
 
 const (
-	// lastStart is the time from the start of a message's first attempt within which its last attempt starts by default. Many services
+	// By default, a message's last attempt starts at most lastStart after the start of its first attempt. Many services
 	// remember an idempotency key for 24 hours, and would execute a later request again.
 	lastStart = 23 * time.Hour
-	// lateStart is how long after it is due the last attempt may start, without exceeding lastStart.
+	// lateStart is a safety margin: the last attempt can start this late, and still be within lastStart.
 	lateStart = 10 * time.Minute
 	// shortestPeriod is the default retry period of a handler whose attempts may take many hours.
 	shortestPeriod = 12 * time.Hour

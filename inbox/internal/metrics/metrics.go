@@ -58,8 +58,8 @@ func New(to prometheus.Registerer, stream, consumer string) (*Metrics, error) {
 		// These names match the ones in prometheus-nats-exporter.
 		Pending: gauge("jetstream_consumer_num_pending", "Number of messages that NATS has not yet delivered to the consumer. "+
 			"All workers of a consumer report the same value, so aggregate with max."),
-		AckPending: gauge("jetstream_consumer_num_ack_pending", "Number of messages that are being processed or are waiting for a "+
-			"retry. All workers of a consumer report the same value, so aggregate with max."),
+		AckPending: gauge("jetstream_consumer_num_ack_pending", "Number of messages that NATS has delivered, and that are not "+
+			"acknowledged yet. All workers of a consumer report the same value, so aggregate with max."),
 	}
 	reg := prometheus.WrapRegistererWith(prometheus.Labels{"stream": stream, "consumer": consumer}, to)
 	var errs []error

@@ -13,8 +13,8 @@ const (
 	WakeEvery = 100 * time.Millisecond
 	// fewestWoken is the smallest portion. The keys of a handler share it.
 	fewestWoken = 25
-	// wakeFor is how long after a gate has opened its wakeups continue although they find no job. The deferral of a job that arrived
-	// just before may not have been committed yet.
+	// wakeFor is how long wakeups continue after a gate has opened, even if they find no job. A job that was deferred just before
+	// the gate opened may not have been committed yet.
 	wakeFor = 2 * time.Second
 	// maxSuccesses limits how many keys are remembered because they have succeeded.
 	maxSuccesses = 1000

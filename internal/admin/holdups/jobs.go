@@ -205,7 +205,7 @@ func (Facts) failing(s subject) Holdup {
 		Why: choose(g.Deferred, "These failures do not count as attempts.", ""), Next: "Fix the cause. Inspect an example", Command: "jetbox show " + g.Example,
 	}
 	if g.ForAll {
-		h.Why = "The handler is failing for all jobs: at least " + words.Count(severalJobs, "job has", "jobs have") + " begun to fail, and none has succeeded since. " +
+		h.Why = "The handler is failing for all jobs: at least " + words.Count(severalJobs, "job has", "jobs have") + " started failing since its last success. " +
 			"Each failure uses an attempt, so the jobs become dead letters when their retries run out."
 		h.Next = "Fix the cause, and then end the retry delays with jetbox retry --subject " + words.Quoted(s.Subject) + ". Inspect an example"
 	}
