@@ -15,6 +15,9 @@
 --   most       the limit on the number of jobs
 --   seconds    only jobs that were deferred at least this long ago are woken
 --
+-- A job that is always refused must not keep the others from being tried. So the job that has closed the gate is left to return by itself, up
+-- to a second after the others, and those are woken in a random order.
+--
 -- Waking a job sets retried_at, as jetbox retry does, so that the job passes the same gate if it is still closed in another process. If
 -- busy_key is '', retried_at stays unchanged, because the job would otherwise also pass the gate for its own key.
 CREATE OR REPLACE FUNCTION jetbox.wake_jobs(consumer_name text, wakeups json) RETURNS TABLE (n int, woken int)
@@ -35,6 +38,7 @@ BEGIN
 			WHERE f.asleep AND coalesce(f.busy_key, '') = wakeup.key
 				AND f.job_subject COLLATE "C" BETWEEN wakeup.prefix AND wakeup.prefix || CASE WHEN wakeup.prefix ~ '(^|\.)$' THEN chr(127) ELSE '' END
 				AND f.failed_at NOT BETWEEN now() - wakeup.seconds * interval '1 second' AND clock_timestamp()
+				AND f.retry_at NOT BETWEEN now() AND now() + interval '1 second'
 				AND f.job_subject ~ wakeup.subjects AND (f.job_subject ~ wakeup.others) IS NOT TRUE AND (f.consumer = ANY (names)) IS TRUE
 			ORDER BY f.job_subject COLLATE "C", f.failed_at LIMIT wakeup.most FOR UPDATE SKIP LOCKED
 		), updated AS (
@@ -49,9 +53,9 @@ BEGIN
 		END IF;
 	END LOOP;
 	IF due <> '{}' THEN
-		UPDATE jetbox.postponed p SET due_at = now() WHERE p.message_id = ANY (due) AND (p.consumer = ANY (names) AND p.parked_for IS NULL AND p.leased_by IS NULL) IS TRUE;
+		UPDATE jetbox.postponed p SET due_at = now() - random() * interval '1 millisecond' WHERE p.message_id = ANY (due) AND (p.consumer = ANY (names) AND p.parked_for IS NULL AND p.leased_by IS NULL) IS TRUE;
 		WITH moved AS (
-			UPDATE jetbox.waiting w SET due_at = now()
+			UPDATE jetbox.waiting w SET due_at = now() - random() * interval '1 millisecond'
 			WHERE w.message_id = ANY (due) AND (w.turn_at IS NULL AND w.parked_for IS NULL AND w.due_at > now() AND w.due_at < 'infinity') IS TRUE
 			RETURNING w.pattern, w.line)
 		INSERT INTO jetbox.waiting_line SELECT DISTINCT m.pattern, m.line, now() FROM moved m;

@@ -178,7 +178,7 @@ func TestRetryDelay_DependsOnTheKindOfError(t *testing.T) {
 			"an attempt":           {errors.New("x"), 7 * time.Second, 7 * time.Second},
 			"a requested delay":    {fmt.Errorf("wrapped: %w", RetryAfter(time.Hour, nil)), time.Hour, time.Hour},
 			"a negative delay":     {RetryAfter(-time.Hour, nil), 0, 0},
-			"a busy reply":         {refused, time.Minute, time.Minute + time.Second},
+			"a busy reply":         {refused, time.Minute + time.Second/2, time.Minute + time.Second},
 			"a closed gate":        {g.Check("", time.Time{}), 6 * time.Minute, 61 * time.Minute},
 			"a wait for a lock":    {DeferIfLocked(ErrLocked), time.Second, 12 * time.Second},
 			"a recurring deadlock": {Defer(errors.New("x"), time.Minute), time.Second, 62 * time.Second},
