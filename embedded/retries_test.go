@@ -184,3 +184,25 @@ func TestRetries_FollowTheirHandlerToAnotherQueueOrPattern(t *testing.T) {
 		})
 	}
 }
+
+func TestRetries_LeaveTheNextJobOfTheirKeyToTheStream(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	var carried atomic.Bool
+	cfg := embedded.Config{Relay: outbox.RelayConfig{Subjects: []outbox.Rule{{Pattern: "jobs.a", Ordered: true}}}}
+	start(t, d.db, cfg, inbox.On("jobs.a", func(_ context.Context, m inbox.Message[int]) (any, error) {
+		if m.Payload == 1 && m.Attempt == 1 {
+			return nil, errors.New("not yet")
+		}
+		if m.Payload == 2 {
+			carried.Store(testenv.Value[bool](t, d.db, `SELECT carrier IS NOT NULL FROM jetbox.waiting WHERE message_id = $1`, m.ID))
+		}
+		return nil, nil
+	}))
+	d.exec(`SELECT jetbox.enqueue('jobs.a', to_json(n), 'key') FROM generate_series(1, 2) n`)
+	await(t, d.db, "2", succeededSQL)
+	if carried.Load() {
+		t.Error("the retry has passed its turn on, so a crash would block the key until the handler's timeout")
+	}
+}

@@ -148,9 +148,9 @@ func (s *Successors) ShowTurns(b *pgx.Batch, ran []*delivery.Delivery) {
 
 // PassTurn ends the turn of d, which is done, and passes it directly to the next message. Once b has been committed,
 // d.Next is set to that message. PassTurn does nothing and returns false unless d has a turn, and its handler
-// does not take batches.
+// does not take batches. A fetched retry cannot pass its turn, because it has no message in NATS whose redelivery would free that turn after a crash.
 func (s *Successors) PassTurn(b *pgx.Batch, d *delivery.Delivery) bool {
-	if d.Handler == nil || d.TakesBatches() || d.AnswersLater() || !d.HasTurn() {
+	if d.Handler == nil || d.TakesBatches() || d.AnswersLater() || !d.HasTurn() || d.IsRetry {
 		return false
 	}
 	head, subjects, limit := cmp.Or(d.Head, d), s.FilterSubjects, passFor
