@@ -39,6 +39,12 @@ func (c *Connection) GiveBack(ctx context.Context, ds []*delivery.Delivery, dela
 	}
 }
 
+// ReturnRetries gives back the fetched retries that are still unsettled when the connection's work has ended. NATS redelivers its own
+// messages, but the lease of a retry would be renewed for as long as the worker runs.
+func (c *Connection) ReturnRetries(ctx context.Context) {
+	c.GiveBack(ctx, delivery.Those(c.inflight.list(), func(d *delivery.Delivery) bool { return d.IsRetry }), delivery.Handover)
+}
+
 // HasReturned reports whether this worker has returned all earlier deliveries of d to NATS. It forgets d, so it must be called
 // exactly once per redelivery.
 func (c *Connection) HasReturned(d *delivery.Delivery) bool {
