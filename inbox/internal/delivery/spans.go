@@ -38,7 +38,7 @@ func (d *Delivery) begin(ctx context.Context) context.Context {
 	}
 	now, subject := time.Now(), d.Subject()
 	about := trace.WithAttributes(tracing.MessageID(d.Env.ID), tracing.Consumer(d.Meta.Consumer), tracing.Attempt(d.Attempt))
-	if !d.Redelivered() {
+	if !d.Redelivered() && !d.IsRetry {
 		_, wait := tracing.Receive.Start(ctx, d.Handler.tracer, subject, d.Meta.Timestamp, about)
 		wait.End(trace.WithTimestamp(now))
 	}
