@@ -6,6 +6,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/google/uuid"
@@ -18,10 +19,10 @@ import (
 
 // The intervals between two polls. The interval starts at soonest whenever a retry is expected, and doubles while none arrives.
 const (
-	soonest     = 5 * time.Millisecond
-	whileBusy   = 25 * time.Millisecond // the shortest interval while polls are finding several retries
-	whileWaits  = time.Second           // the longest interval while any job is waiting in Postgres
-	whileUnused = 5 * time.Second       // otherwise
+	soonest    = 5 * time.Millisecond
+	whileBusy  = 25 * time.Millisecond // the shortest interval while polls are finding several retries
+	whileWaits = time.Second           // the longest interval while the worker receives jobs, or any job is waiting in Postgres
+	whileIdle  = 20 * time.Second      // otherwise
 )
 
 const (
@@ -46,6 +47,7 @@ type Fetcher struct {
 	id       uuid.UUID     // identifies the leases
 	expected chan struct{} // signaled when a poll may find something
 	returned chan struct{} // signaled when a retry has been returned
+	isActive atomic.Bool   // see NoteActivity
 
 	mu          sync.Mutex
 	held        map[*delivery.Delivery]bool // the retries that are not settled
@@ -76,7 +78,7 @@ func New(cfg Config) *Fetcher {
 
 // Expect makes the Fetcher poll when the given delay has passed, because a retry will be due then.
 func (f *Fetcher) Expect(delay time.Duration) {
-	if delay > whileUnused {
+	if delay > 5*whileWaits {
 		delay = 0 // the poll only finds out that a job is waiting
 	}
 	time.AfterFunc(delay, func() { wait.Signal(f.expected) })
@@ -100,26 +102,37 @@ func (f *Fetcher) Run(ctx context.Context, db *pgxpool.Pool, subjects []string, 
 			f.hold(retry)
 			accept(retry.Delivery)
 		}
-		switch {
-		case err != nil:
+		if pause = min(2*pause, whileWaits); err != nil {
 			if f.noteGap(); !failed && ctx.Err() == nil {
 				f.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "could not fetch the jobs whose retry is due, will try again", slog.Any("error", err))
 			}
-			pause = whileWaits
-		case anyWaits:
-			pause = min(2*pause, whileWaits)
-		default:
-			pause = whileUnused
+			pause, anyWaits = whileWaits, true
 		}
 		least := soonest
 		if failed = err != nil; len(found) > 1 {
 			least = whileBusy
 		}
-		if wait.Sleep(ctx, least) && wait.Within(ctx, f.expected, pause-least) {
+		if wait.Sleep(ctx, least) && f.await(ctx, pause-least, anyWaits) {
 			pause = soonest / 2
 		}
 	}
 }
+
+// await waits until the next poll is due, and reports whether a retry is expected.
+func (f *Fetcher) await(ctx context.Context, pause time.Duration, anyWaits bool) (isExpected bool) {
+	if anyWaits {
+		return wait.Within(ctx, f.expected, pause)
+	}
+	for until := time.Now().Add(whileIdle); !isExpected && ctx.Err() == nil; {
+		if isExpected = wait.Within(ctx, f.expected, whileWaits); f.isActive.Swap(false) || time.Now().After(until) {
+			break
+		}
+	}
+	return isExpected
+}
+
+// NoteActivity is called for each message from NATS. If there are jobs, another worker may soon have retries to share.
+func (f *Fetcher) NoteActivity() { f.isActive.Store(true) }
 
 // fillIn adds to r how many retries of each lane the worker has room for: one more than it can run concurrently, plus about as many as
 // it has settled in the last 200 ms. A slow worker therefore leaves the rest to other workers.
