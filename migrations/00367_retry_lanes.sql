@@ -1,7 +1,7 @@
 -- +goose Up
 -- Workers fetch due retries from Postgres. See functions/retries.sql.
 ALTER TABLE jetbox.waiting
-	ADD COLUMN lane      text COLLATE "C", -- the consumer and the handler that fetch the job when it has its turn; NULL if it is published instead
+	ADD COLUMN lane      text COLLATE "C", -- the stream and the handler, whose workers fetch the job when it has its turn; NULL if it is published instead
 	ADD COLUMN fetch_at  timestamptz,      -- when a job that has its turn can be fetched, or 'infinity' if it has been published after all
 	ADD COLUMN leased_by uuid;             -- the worker that has fetched the job, and holds it until fetch_at
 CREATE INDEX waiting_lane ON jetbox.waiting (era, lane, fetch_at DESC, due_at) WHERE lane IS NOT NULL AND turn_at IS NOT NULL;

@@ -12,13 +12,13 @@ func failInLane(t *testing.T, db database.DB, subject string, n int, delay strin
 	t.Helper()
 	must(t, db, `WITH failed AS (
 			INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, due_at, lane)
-			SELECT nextval('jetbox.outbox_id_seq'), jetbox.uuidv7(), '', '', $1, '1', now() + $3::text::interval, 'w ' || $1 FROM generate_series(1, $2) RETURNING *
+			SELECT nextval('jetbox.outbox_id_seq'), jetbox.uuidv7(), '', '', $1, '1', now() + $3::text::interval, 'S ' || $1 FROM generate_series(1, $2) RETURNING *
 		), entry AS (INSERT INTO jetbox.waiting_line SELECT DISTINCT '', '', due_at FROM failed)
 		INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, kind, error, retry_at, job_subject, asleep)
 		SELECT message_id, 'w', 0, 'blocked', 'busy', due_at, subject, true FROM failed`, subject, n, delay)
 }
 
-const fetchSQL = `SELECT FROM jetbox.fetch_retries('w', gen_random_uuid(), '30 s', true, true, '^jobs[.]', '{w jobs.many, w jobs.few}', '{10, 10}')`
+const fetchSQL = `SELECT FROM jetbox.fetch_retries('w', 'S', gen_random_uuid(), '30 s', true, true, '^jobs[.]', '{S jobs.many, S jobs.few}', '{10, 10}')`
 
 func TestRetries_OfOneHandlerCostTheOthersNothing(t *testing.T) {
 	t.Parallel()
@@ -27,7 +27,7 @@ func TestRetries_OfOneHandlerCostTheOthersNothing(t *testing.T) {
 	failInLane(t, many, "jobs.many", 10_000, "1 hour")
 	for _, sql := range []string{
 		`SELECT jetbox.wake_jobs('w', '[{"prefix": "jobs.few", "subjects": "^jobs[.]few$", "key": "", "most": 25, "seconds": 0}]')`,
-		`SELECT jetbox.any_retries('w')`, fetchSQL, giveTurnsSQL,
+		`SELECT jetbox.any_retries('w', 'S')`, fetchSQL, giveTurnsSQL,
 	} {
 		if base, pages := readsOf(t, few, sql), readsOf(t, many, sql); pages > base+50 {
 			t.Errorf("%s has read %d pages beside one waiting job, and %d beside 10,000", sql, base, pages)
@@ -75,7 +75,7 @@ func TestRetriesSoon_CountsDueAndSleepingJobsUnlessTheHandlerHasAskedForLonger(t
 	must(t, db, giveTurnsSQL)
 	want := func(n int) {
 		t.Helper()
-		if got := ask[int](t, db, `SELECT jetbox.retries_soon('w') + jetbox.retries_soon('other')`); got != n {
+		if got := ask[int](t, db, `SELECT jetbox.retries_soon('w', 'S', '{jobs.>}') + jetbox.retries_soon('other', 'S', '{mail.>}')`); got != n {
 			t.Errorf("%d retries will run soon, want %d", got, n)
 		}
 	}

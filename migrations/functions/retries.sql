@@ -5,7 +5,7 @@
 --   jetbox.waiting     on a work queue that a relay serves. The relay gives the job its turn when it is due, under its rule if it has one.
 --   jetbox.postponed   on any other stream, where publishing the job again would deliver it to every consumer.
 --
--- The row names a lane, which is the consumer, a space, and the handler's subject. Workers fetch the due jobs of each lane directly, so
+-- The row names a lane, which is the stream, a space, and the handler's subject, so it follows a handler to another queue. Workers fetch the due jobs of each lane directly, so
 -- retries and first attempts never wait behind each other in the stream. A row of jetbox.waiting that has no lane, such as that of a
 -- snoozed job, is published when it gets its turn.
 --
@@ -61,20 +61,20 @@ BEGIN
 END $$;
 
 -- any_retries is a cheap check of whether fetch_retries has anything to do for a consumer, and whether that may change soon.
-CREATE OR REPLACE FUNCTION jetbox.any_retries(consumer_name text, OUT any_due boolean, OUT any_waits boolean)
+CREATE OR REPLACE FUNCTION jetbox.any_retries(consumer_name text, stream_name text, OUT any_due boolean, OUT any_waits boolean)
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
-	any_due := jetbox.next_lane(consumer_name, '') IS NOT NULL
+	any_due := jetbox.next_lane(stream_name, '') IS NOT NULL
 		OR EXISTS (SELECT FROM jetbox.postponed p WHERE p.consumer = ANY (jetbox.same_queue(consumer_name)) AND p.due_at <= now());
 	any_waits := any_due OR EXISTS (SELECT FROM jetbox.postponed p WHERE p.consumer = consumer_name) OR EXISTS (SELECT FROM jetbox.live_waiting);
 END $$;
 
--- next_lane returns the first lane after "after" in which a job of jetbox.waiting has its turn, or NULL. If consumer_name is not NULL, it
--- considers only that consumer's lanes.
-CREATE OR REPLACE FUNCTION jetbox.next_lane(consumer_name text, after text) RETURNS text LANGUAGE plpgsql STABLE AS $$
+-- next_lane returns the first lane after "after" in which a job of jetbox.waiting has its turn, or NULL. If stream_name is not NULL, it
+-- considers only that stream's lanes.
+CREATE OR REPLACE FUNCTION jetbox.next_lane(stream_name text, after text) RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
 	RETURN (SELECT w.lane FROM jetbox.live_waiting w
-		WHERE w.turn_at IS NOT NULL AND w.lane > greatest(after COLLATE "C", consumer_name || ' ') AND w.lane < coalesce(consumer_name || '!', chr(127)) ORDER BY w.lane LIMIT 1);
+		WHERE w.turn_at IS NOT NULL AND w.lane > greatest(after COLLATE "C", stream_name || ' ') AND w.lane < coalesce(stream_name || '!', chr(127)) ORDER BY w.lane LIMIT 1);
 END $$;
 
 -- fetch_retries leases due jobs to a worker: for each of lanes, up to the number in rooms, and about 8 MB from each table.
@@ -85,14 +85,14 @@ END $$;
 --   lanes      includes '', which stands for the jobs in jetbox.postponed that are not in the worker's other lanes
 --
 -- turn is '' for a job from jetbox.postponed. was_leased says that the job's previous lease has expired.
-CREATE OR REPLACE FUNCTION jetbox.fetch_retries(consumer_name text, worker uuid, lease interval, reclaim boolean, adopt boolean, subjects text, lanes text[], rooms int[])
+CREATE OR REPLACE FUNCTION jetbox.fetch_retries(consumer_name text, stream_name text, worker uuid, lease interval, reclaim boolean, adopt boolean, subjects text, lanes text[], rooms int[])
 RETURNS TABLE (lane text, message_id uuid, subject text, key text, headers text, payload text, payload_bytes bytea, content_type text,
 	turn text, has_rule boolean, was_leased boolean, stream text, stream_seq bigint, stored_at timestamptz)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 #variable_conflict use_column
 DECLARE
 	max_bytes CONSTANT int := 8000000;
-	this text COLLATE "C" := jetbox.next_lane(consumer_name, '');
+	this text COLLATE "C" := jetbox.next_lane(stream_name, '');
 	room int;
 	ids uuid[];
 	expired uuid[];
@@ -113,9 +113,9 @@ BEGIN
 		PERFORM jetbox.publish_retries(moved) WHERE moved IS NOT NULL;
 		RETURN QUERY WITH leased AS (UPDATE jetbox.waiting w SET fetch_at = clock_timestamp() + lease, leased_by = worker WHERE w.message_id = ANY (ids) RETURNING w.*)
 		SELECT this::text COLLATE "default", w.message_id, w.subject, w.key, w.headers::text, w.payload::text, w.payload_bytes, w.content_type,
-			(SELECT l.installation::text FROM jetbox.relay_lease l), w.pattern <> '', (w.message_id = ANY (expired)) IS TRUE, '', 0::bigint, w.turn_at
+			(SELECT l.installation::text FROM jetbox.relay_lease l), w.pattern <> '', (w.message_id = ANY (expired)) IS TRUE, stream_name, 0::bigint, w.turn_at
 		FROM leased w ORDER BY w.priority DESC, w.due_at, w.id;
-		this := jetbox.next_lane(consumer_name, this);
+		this := jetbox.next_lane(stream_name, this);
 	END LOOP;
 
 	IF adopt THEN
@@ -175,7 +175,7 @@ BEGIN
 END $$;
 
 -- publish_unfetched publishes the jobs that have waited for ten seconds in a lane that no worker polls, for example because the handler has
--- been removed, renamed or moved. The workers may only be stopped, so it leaves at most 1,000 jobs of each lane in the stream.
+-- been removed or renamed. The workers may only be stopped, so it leaves at most 1,000 jobs of each lane in the stream.
 CREATE OR REPLACE FUNCTION jetbox.publish_unfetched() RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
 	recently CONSTANT tstzrange := tstzrange(now() - interval '10 seconds', now() + interval '10 seconds');
@@ -196,13 +196,14 @@ END $$;
 
 -- retries_soon counts a consumer's retries that will run within five minutes, but that neither NATS nor left_to_do counts. It stops at
 -- about 100,000. Jobs that sleep at a gate are included, unless a busy handler has asked for a longer delay.
-CREATE OR REPLACE FUNCTION jetbox.retries_soon(consumer_name text) RETURNS bigint
+CREATE OR REPLACE FUNCTION jetbox.retries_soon(consumer_name text, stream_name text, filters text[]) RETURNS bigint
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
 	soon CONSTANT timestamptz := now() + interval '5 minutes';
 BEGIN
 	RETURN (SELECT count(*) FROM (
-		SELECT FROM jetbox.live_waiting w WHERE w.turn_at IS NOT NULL AND w.lane > consumer_name || ' ' AND w.lane < consumer_name || '!' AND w.fetch_at < 'infinity'
+		SELECT FROM jetbox.live_waiting w WHERE w.turn_at IS NOT NULL AND w.lane > stream_name || ' ' AND w.lane < stream_name || '!' AND w.fetch_at < 'infinity'
+			AND (coalesce(filters, '{}') = '{}' OR jetbox.matches(w.subject, filters))
 		UNION ALL SELECT FROM jetbox.postponed p WHERE p.consumer = consumer_name AND p.due_at <= soon AND p.parked_for IS NULL
 		UNION ALL SELECT FROM jetbox.failed_attempt f WHERE f.asleep AND f.consumer = consumer_name AND f.retry_at > soon
 			AND NOT EXISTS (SELECT FROM jetbox.failed_attempt b WHERE b.asleep AND b.consumer = consumer_name AND b.kind = 'deferred' AND b.retry_at > soon + interval '1 second')

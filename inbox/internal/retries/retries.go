@@ -71,7 +71,7 @@ func New(cfg Config) *Fetcher {
 		held: map[*delivery.Delivery]bool{}, lanes: map[string]*lane{"": {}},
 	}
 	for _, h := range cfg.Handlers {
-		f.lanes[store.Lane(cfg.Consumer, h)] = &lane{handler: h}
+		f.lanes[store.Lane(cfg.Stream, h)] = &lane{handler: h}
 	}
 	return f
 }

@@ -1,7 +1,6 @@
 package store
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -18,7 +17,7 @@ import (
 
 // RetryRequest holds the arguments of jetbox.fetch_retries, which migrations/functions/retries.sql explains.
 type RetryRequest struct {
-	Stream   string // the stream of the jobs in jetbox.waiting
+	Stream   string
 	Worker   uuid.UUID
 	Lease    time.Duration
 	Reclaim  bool
@@ -35,18 +34,18 @@ type Retry struct {
 }
 
 const (
-	anyRetriesSQL   = `SELECT any_due, any_waits FROM jetbox.any_retries($1)`
+	anyRetriesSQL   = `SELECT any_due, any_waits FROM jetbox.any_retries($1, $2)`
 	fetchRetriesSQL = `
 SELECT lane, message_id, subject, coalesce(key, '') AS key, headers, payload, payload_bytes, coalesce(content_type, '') AS content_type,
 	turn, has_rule, was_leased, stream, stream_seq, stored_at
-FROM jetbox.fetch_retries($1, $2, $3, $4, $5, $6, $7, $8)`
+FROM jetbox.fetch_retries($1, $2, $3, $4, $5, $6, $7, $8, $9)`
 )
 
 // FetchRetries leases due retries. anyWaits is false if no job at all is waiting in Postgres. If no retry is due, as is usual, it needs a
 // single statement.
 func (s Store) FetchRetries(ctx context.Context, db database.DB, r RetryRequest) (retries []Retry, anyWaits bool, err error) {
 	var anyDue bool
-	if err := db.QueryRow(ctx, anyRetriesSQL, s.Consumer).Scan(&anyDue, &anyWaits); err != nil {
+	if err := db.QueryRow(ctx, anyRetriesSQL, s.Consumer, r.Stream).Scan(&anyDue, &anyWaits); err != nil {
 		return nil, false, fmt.Errorf("check for due retries: %w", err)
 	}
 	if !anyDue {
@@ -62,14 +61,14 @@ func (s Store) FetchRetries(ctx context.Context, db database.DB, r RetryRequest)
 	var rows []row
 	err = database.Transact(ctx, db, func(tx pgx.Tx) (err error) {
 		rows, err = database.Collect[row](ctx, tx, "fetch the due retries", fetchRetriesSQL,
-			s.Consumer, pgtype.UUID{Bytes: r.Worker, Valid: true}, r.Lease, r.Reclaim, r.Adopt, wildcard.Pattern(r.Subjects), r.Lanes, r.Rooms)
+			s.Consumer, r.Stream, pgtype.UUID{Bytes: r.Worker, Valid: true}, r.Lease, r.Reclaim, r.Adopt, wildcard.Pattern(r.Subjects), r.Lanes, r.Rooms)
 		return err
 	})
 	if err != nil {
 		return nil, true, err
 	}
 	for _, row := range rows {
-		meta := &jetstream.MsgMetadata{Stream: cmp.Or(row.Stream, r.Stream), Consumer: s.Consumer, Timestamp: row.StoredAt, NumDelivered: 1}
+		meta := &jetstream.MsgMetadata{Stream: row.Stream, Consumer: s.Consumer, Timestamp: row.StoredAt, NumDelivered: 1}
 		if meta.Sequence.Stream = row.StreamSeq; row.WasLeased {
 			meta.NumDelivered++
 		}

@@ -95,7 +95,7 @@ const Forever = 365 * 24 * time.Hour
 
 const leftSQL = `SELECT in_outbox, for_turn, mark, behind_dead_letters, for_answer, for_attempt, paused, for_handler FROM jetbox.left_to_do($1)`
 
-const pausedSQL = `SELECT coalesce(jetbox.queue_paused_until($1, $2) > now() + $3::interval, false), jetbox.reserved_jobs($1, $4) + jetbox.retries_soon($2)`
+const pausedSQL = `SELECT coalesce(jetbox.queue_paused_until($1, $2) > now() + $3::interval, false), jetbox.reserved_jobs($1, $4) + jetbox.retries_soon($2, $1, $4)`
 
 // look counts the remaining messages. It queries Postgres before NATS, so that a message that is published in between is not missed.
 func (u *UntilEmpty) look(ctx context.Context) (l rest, err error) {
