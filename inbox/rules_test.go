@@ -8,19 +8,24 @@ import (
 
 func TestWorker_AppliesARuleToMessagesThatWerePublishedBeforeIt(t *testing.T) {
 	t.Parallel()
-	e := newEnv(t)
-	cfg := e.withQueues()
-	e.exec(`UPDATE jetbox.relay_lease SET renewed_at = now()`) // a relay is running
-	for range 20 {
-		e.publish("mail", "{}")
+	for name, leaseAge := range map[string]string{"the relay is running": "0", "the relay has stopped": "1 hour"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			e := newEnv(t)
+			cfg := e.withQueues()
+			e.exec(`UPDATE jetbox.relay_lease SET renewed_at = now() - $1::text::interval`, leaseAge)
+			for range 20 {
+				e.publish("mail", "{}")
+			}
+			e.publish("other", "{}")
+			e.exec(`INSERT INTO jetbox.subject (pattern, per_second) VALUES ($1, 5)`, e.subject("mail"))
+			e.start(cfg, e.effect("mail"), e.effect("other"))
+			e.eventuallySettled()
+			e.wantEffects(1)
+			e.wantNoTrace()
+			e.wantCount(20, "messages that are waiting for a turn", `SELECT count(*) FROM jetbox.waiting WHERE pattern = $1 AND due_at <= now()`, e.subject("mail"))
+		})
 	}
-	e.publish("other", "{}")
-	e.exec(`INSERT INTO jetbox.subject (pattern, per_second) VALUES ($1, 5)`, e.subject("mail"))
-	e.start(cfg, e.effect("mail"), e.effect("other"))
-	e.eventuallySettled()
-	e.wantEffects(1)
-	e.wantNoTrace()
-	e.wantCount(20, "messages that are waiting for a turn", `SELECT count(*) FROM jetbox.waiting WHERE pattern = $1 AND due_at <= now()`, e.subject("mail"))
 }
 
 func TestWorker_ReturnsATurnThatWasGivenUnderAnEarlierVersionOfTheRule(t *testing.T) {

@@ -3,7 +3,8 @@
 -- A failed job is acknowledged in NATS, and waits in Postgres:
 --
 --   jetbox.waiting     on a work queue that a relay serves. The relay gives the job its turn when it is due, under its rule if it has one.
---   jetbox.postponed   on any other stream, where publishing the job again would deliver it to every consumer.
+--   jetbox.postponed   on any other stream, where publishing the job again would deliver it to every consumer. Also if no relay is
+--                      running, unless the job has a rule, which only the relay can enforce.
 --
 -- The row names a lane, which is the stream, a space, and the handler's subject, so it follows a handler to another queue. Workers fetch the due jobs of each lane directly, so
 -- retries and first attempts never wait behind each other in the stream. A row of jetbox.waiting that has no lane, such as that of a
@@ -35,7 +36,8 @@ BEGIN
 	RETURN QUERY WITH m AS MATERIALIZED (
 		SELECT m.*, jetbox.retry_time(began, m.delay) AS due_at, EXISTS (
 			SELECT FROM jetbox.relay_stream s WHERE s.queue AND s.name = m.stream AND m.subject ~ s.takes
-				AND EXISTS (SELECT FROM jetbox.relay_lease l WHERE l.renewed_at > now() - interval '2 minutes') -- only a running relay gives turns
+				AND (EXISTS (SELECT FROM jetbox.relay_lease l WHERE l.renewed_at > now() - interval '2 minutes')
+					OR jetbox.matches(m.subject, ARRAY (SELECT r.pattern FROM jetbox.subject r)))
 				AND NOT EXISTS (SELECT FROM jetbox.postponed p WHERE p.message_id = m.id AND p.consumer = store_retries.consumer OFFSET 0)) AS by_relay
 		FROM unnest(ids, subjects, keys, headers, payloads, bytes, content_types, streams, seqs, stored, delays, lanes, retries)
 			AS m (id, subject, key, header, payload, body, content_type, stream, seq, stored_at, delay, lane, is_retry)
