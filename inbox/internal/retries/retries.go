@@ -78,8 +78,9 @@ func New(cfg Config) *Fetcher {
 
 // Expect makes the Fetcher poll when the given delay has passed, because a retry will be due then.
 func (f *Fetcher) Expect(delay time.Duration) {
-	if delay > 5*whileWaits {
-		delay = 0 // the poll only finds out that a job is waiting
+	if delay <= 0 || delay > 5*whileWaits { // after a long delay, regular polls find the job once they know that it is waiting
+		wait.Signal(f.expected)
+		return
 	}
 	time.AfterFunc(delay, func() { wait.Signal(f.expected) })
 }
