@@ -42,10 +42,7 @@ type Caller struct {
 // batches of p's queue must contain a single message.
 func NewCaller(p *Processor, batches *queue.Queue, n int) *Caller {
 	p.Queue.UseWindows()
-	return &Caller{
-		Processor: p, batches: batches, records: group{interval: recordEvery}, answered: group{interval: aheadEvery},
-		unrecorded: make(chan struct{}, 2*n),
-	}
+	return &Caller{Processor: p, batches: batches, unrecorded: make(chan struct{}, 2*n)}
 }
 
 // Run runs one call at a time until the context Open is done, or a call has given up the slot. It returns once the results of all these
@@ -131,7 +128,7 @@ func (c *Caller) screen(ctx context.Context, d *delivery.Delivery) delivery.Way 
 
 // check loads the history of d and of the other jobs that are about to start, using a single statement.
 func (c *Caller) check(ctx context.Context, d *delivery.Delivery) error {
-	return c.checks.do(d, true, func(ds []*delivery.Delivery) error {
+	return c.checks.do(d, 0, func(ds []*delivery.Delivery) error {
 		ctx, done := c.Postgres.Interruptible(ctx)
 		defer done()
 		return transact.Load(ctx, c.Postgres.Pool, c.Inbox, ds)
@@ -147,38 +144,42 @@ func (c *Caller) callAndRecord(ctx context.Context, batch []*delivery.Delivery, 
 		unlist()
 		c.finish(ctx, batch, err)
 	}
-	recordIn := func(g *group) {
-		if d.Failure != nil {
-			finish(c.recordFailure(ctx, d))
-			return
-		}
-		err := g.do(d, d.Env.Key != "", func(ds []*delivery.Delivery) error { return c.record(ctx, ds) })
-		if err != nil {
-			err = c.settleAlone(ctx, d)
-		}
-		finish(err)
-	}
 	switch {
 	case err != nil:
 		finish(err)
-	case d.Failure == nil && (d.AnswersLater() || time.Since(checked) > historyValid):
+	case d.Failure != nil:
+		c.inBackground(d, recording, func() { finish(c.recordFailure(ctx, d)) })
+	case d.AnswersLater() || time.Since(checked) > historyValid:
 		finish(c.settleAlone(ctx, d))
-	case d.Failure == nil && d.Handler.AnswersInTransaction: // the result is already committed, so a crash would not repeat the call
+	case d.Handler.AnswersInTransaction: // the result is already committed, so a crash would not repeat the call
 		d.Slot, d.Vacate = nil, nil
-		recording.Go(func() { recordIn(&c.answered) })
+		recording.Go(func() { finish(c.recordIn(ctx, &c.answered, aheadEvery, d)) })
 	default:
-		if len(c.unrecorded) >= cap(c.unrecorded)/2 {
-			c.records.hurry()
-			c.failures.hurry()
-		}
-		c.unrecorded <- struct{}{}
-		release := sync.OnceFunc(func() { <-c.unrecorded })
-		d.Slot, d.Vacate = nil, release
-		recording.Go(func() {
-			defer release()
-			recordIn(&c.records)
-		})
+		c.inBackground(d, recording, func() { finish(c.recordIn(ctx, &c.records, recordEvery, d)) })
 	}
+}
+
+// inBackground calls record in another goroutine, and frees the slot of d. It waits while too many calls are unrecorded.
+func (c *Caller) inBackground(d *delivery.Delivery, recording *sync.WaitGroup, record func()) {
+	if len(c.unrecorded) >= cap(c.unrecorded)/2 {
+		c.records.hurry()
+		c.failures.hurry()
+	}
+	c.unrecorded <- struct{}{}
+	release := sync.OnceFunc(func() { <-c.unrecorded })
+	d.Slot, d.Vacate = nil, release
+	recording.Go(func() {
+		defer release()
+		record()
+	})
+}
+
+// recordIn records the result of d in the next round of g, or separately if that round fails.
+func (c *Caller) recordIn(ctx context.Context, g *group, interval time.Duration, d *delivery.Delivery) error {
+	if g.do(d, unlessKeyed(d, interval), func(ds []*delivery.Delivery) error { return c.record(ctx, ds) }) == nil {
+		return nil
+	}
+	return c.settleAlone(ctx, d)
 }
 
 // record commits the results of successful calls in one transaction, and acknowledges their messages.

@@ -19,8 +19,6 @@ const overlapAfter = 100 * time.Millisecond
 // A group combines the concurrent requests of many goroutines into rounds, as group commit does in a database. Requests that
 // arrive while a round is running form the next round. The first goroutine of a round runs it on behalf of the rest.
 type group struct {
-	interval time.Duration // the minimum time between the starts of two rounds, unless hurry is called
-
 	mu   sync.Mutex
 	last *round
 }
@@ -35,11 +33,11 @@ type round struct {
 }
 
 // do adds d to the next round, waits until run has been called once for all deliveries of that round, and returns the
-// result. A round never contains two deliveries of the same message. If urgent is true, the round does not wait for the
-// interval.
-func (g *group) do(d *delivery.Delivery, urgent bool, run func([]*delivery.Delivery) error) error {
+// result. A round never contains two deliveries of the same message. The round starts no sooner than interval after the
+// previous one, unless hurry is called or any of its requests has an interval of zero.
+func (g *group) do(d *delivery.Delivery, interval time.Duration, run func([]*delivery.Delivery) error) error {
 	r, previous, first := g.join(d)
-	if urgent {
+	if interval == 0 {
 		wait.Signal(r.hurried)
 	}
 	if !first {
@@ -49,7 +47,7 @@ func (g *group) do(d *delivery.Delivery, urgent bool, run func([]*delivery.Deliv
 	defer close(r.done)
 	if previous != nil {
 		g.mu.Lock()
-		due := previous.began.Add(g.interval)
+		due := previous.began.Add(interval)
 		g.mu.Unlock()
 		wait.Within(context.Background(), previous.done, overlapAfter)
 		wait.Within(context.Background(), r.hurried, time.Until(due))
@@ -61,6 +59,14 @@ func (g *group) do(d *delivery.Delivery, urgent bool, run func([]*delivery.Deliv
 	g.mu.Unlock()
 	r.err = run(ds)
 	return r.err
+}
+
+// unlessKeyed returns the interval with which to record d. It is zero if d has a key, because the key's later jobs are waiting.
+func unlessKeyed(d *delivery.Delivery, interval time.Duration) time.Duration {
+	if d.Env.Key != "" {
+		return 0
+	}
+	return interval
 }
 
 // join adds d to the round that is waiting to start, and creates that round if there is none.

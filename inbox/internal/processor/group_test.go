@@ -27,11 +27,11 @@ type rounds struct {
 
 var errRound = errors.New("the round's result")
 
-func (r *rounds) request(t *testing.T, id byte, urgent bool) {
+func (r *rounds) request(t *testing.T, id byte, interval time.Duration) {
 	d := &delivery.Delivery{}
 	d.Env.ID = uuid.UUID{id}
 	r.all.Go(func() {
-		err := r.do(d, urgent, func(ds []*delivery.Delivery) error {
+		err := r.do(d, interval, func(ds []*delivery.Delivery) error {
 			r.lock.Lock()
 			r.seen = append(r.seen, [2]int{int(time.Since(r.start).Milliseconds()), len(ds)})
 			r.lock.Unlock()
@@ -48,22 +48,22 @@ func (r *rounds) request(t *testing.T, id byte, urgent bool) {
 func TestGroup_CombinesTheRequestsThatArriveDuringARound(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		takes  time.Duration
-		ids    []byte
-		urgent bool
-		want   [][2]int
+		takes time.Duration
+		ids   []byte
+		every time.Duration
+		want  [][2]int
 	}{
-		"after the interval":            {time.Millisecond, []byte{1, 2, 3}, false, [][2]int{{0, 1}, {5, 2}}},
-		"immediately if they're urgent": {time.Millisecond, []byte{1, 2, 3}, true, [][2]int{{0, 1}, {1, 2}}},
-		"except two copies":             {time.Millisecond, []byte{1, 2, 2}, true, [][2]int{{0, 1}, {1, 1}, {2, 1}}},
-		"even if that round is blocked": {time.Hour, []byte{1, 2, 3}, true, [][2]int{{0, 1}, {100, 2}}},
+		"after the interval":            {time.Millisecond, []byte{1, 2, 3}, 5 * time.Millisecond, [][2]int{{0, 1}, {5, 2}}},
+		"immediately if they're urgent": {time.Millisecond, []byte{1, 2, 3}, 0, [][2]int{{0, 1}, {1, 2}}},
+		"except two copies":             {time.Millisecond, []byte{1, 2, 2}, 0, [][2]int{{0, 1}, {1, 1}, {2, 1}}},
+		"even if that round is blocked": {time.Hour, []byte{1, 2, 3}, 0, [][2]int{{0, 1}, {100, 2}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				r := &rounds{group: group{interval: 5 * time.Millisecond}, takes: c.takes, start: time.Now()}
+				r := &rounds{takes: c.takes, start: time.Now()}
 				for _, id := range c.ids {
-					r.request(t, id, c.urgent)
+					r.request(t, id, c.every)
 				}
 				r.all.Wait()
 				if !slices.Equal(r.seen, c.want) {

@@ -50,7 +50,7 @@ type Processor struct {
 	AfterFailure func(context.Context, *delivery.Delivery)
 
 	ahead    lookahead
-	failures failures
+	failures group // records failed attempts, for each of which a transaction of its own would cost several times as much
 }
 
 // Broker receives the outcome of each message. It may ignore repeated calls for the same delivery.
@@ -128,16 +128,14 @@ func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) (ow
 		return batch, nil, p.runOwn(ctx, first)
 	}
 	distinct, _ := p.Successors.LeaveRoom(withoutCopies(batch))
-	r, err := p.tryTransact(ctx, transact.Queued, distinct)
-	if errors.Is(err, errUnrecorded) {
-		if len(batch) == 1 {
-			return batch, nil, err
-		}
-		r, err = p.tryTransact(ctx, transact.Queued, distinct)
+	runAll := p.transact
+	if len(batch) == 1 {
+		runAll = p.tryTransact // the caller records a failure
 	}
+	r, err := runAll(ctx, transact.Queued, distinct)
 	own = delivery.Without(batch, r.returned)
 	switch {
-	case errors.Is(err, transact.ErrHalt):
+	case errors.Is(err, transact.ErrHalt), errors.Is(err, errUnrecorded):
 		return own, nil, err
 	case err != nil:
 		p.Metrics.Rollbacks.Inc()
