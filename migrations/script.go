@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+
+	"github.com/jetboxhq/jetbox/internal/database"
 )
 
 // oldestScriptVersion is the oldest schema that a script can upgrade. Older schemas need the checks and conversions of Up.
@@ -164,6 +166,7 @@ func scriptSteps(opts ScriptOptions) string {
 		step(name, needed)
 	}
 
+	fmt.Fprintf(&b, "\n-- Create the inbox's current partition, if no daemon has done so.\n%s;\n", executeSQL(database.RenewInboxSQL))
 	fmt.Fprintf(&b, "\n-- Keep the tables of a user named jetbox out of the schema jetbox, unless it already has tables there.\n"+
 		"%s INTO has_foreign_objects USING '%s'::text;\nIF NOT has_foreign_objects THEN%s;\nEND IF;\n",
 		executeSQL("SELECT EXISTS ("+foreignSQL+")"), ours(), pathSQL)
