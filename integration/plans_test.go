@@ -29,12 +29,12 @@ END $$`
 INSERT INTO jetbox.outbox (subject, key, payload, unique_key)
 SELECT $1, n % 2000, json_build_object('n', n), CASE WHEN $4 THEN n::text END FROM generate_series($2::int + 1, $2 + $3) n`
 
-	// failOnceSQL is a handler that fails the first attempt at every tenth message.
-	failOnceSQL = `
+	// failTwiceSQL is a handler that fails the first two attempts at every tenth message.
+	failTwiceSQL = `
 CREATE OR REPLACE FUNCTION app.handle(m jetbox.message) RETURNS json LANGUAGE plpgsql AS $$
 BEGIN
-	IF m.subject LIKE '%.retried' AND m.attempt = 1 AND (m.payload->>'n')::int % 10 = 0 THEN
-		RAISE 'message % fails once', m.payload->>'n';
+	IF m.subject LIKE '%.retried' AND m.attempt <= 2 AND (m.payload->>'n')::int % 10 = 0 THEN
+		RAISE 'message % fails', m.payload->>'n';
 	END IF;
 	INSERT INTO app.effect VALUES ((m.payload->>'n')::int);
 	RETURN NULL;
@@ -56,7 +56,7 @@ func TestPlans_ReadNoMoreAfterTheEmptyTablesWereVacuumed(t *testing.T) {
 			// index entries, which can quadruple the reads per message.
 			_, db := testenv.MovingPostgres(t)
 			l := newLabOn(t, db, testenv.NATSURL(t))
-			l.exec(failOnceSQL)
+			l.exec(failTwiceSQL)
 			l.exec(freezeStatisticsSQL)
 			subject := l.prefix + "." + kind
 			if rule != "" {
@@ -105,7 +105,7 @@ func TestPlans_SearchNoOldInboxPartitionForEachJob(t *testing.T) {
 	t.Parallel()
 	const jobsPerKind = 200
 	l := newLab(t)
-	l.exec(failOnceSQL)
+	l.exec(failTwiceSQL)
 	l.exec(`CREATE TABLE jetbox.inbox_old PARTITION OF jetbox.inbox FOR VALUES FROM ('2020-01-06') TO ('2020-01-13');
 		INSERT INTO jetbox.inbox (message_id, consumer, day, subject) SELECT jetbox.uuidv7_at('2020-01-07'), 'old', '2020-01-07', 'old' FROM generate_series(1, 20000);
 		ANALYZE jetbox.inbox_old`)
