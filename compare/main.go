@@ -57,28 +57,25 @@ func main() {
 	calls := comparison{title: "external calls", systems: []system{riverCalls, jetboxCalls}, workers: 128, rates: []int{5, 50, 500}}
 	rounds := flag.Int("rounds", 3, "number of times to repeat each measurement")
 	flag.IntVar(&calls.backlog, "backlog", 40_000, "number of jobs in the throughput measurement of external calls, or 0 to skip all throughput "+
-		"measurements; transactions use a third as many")
+		"measurements; the other comparisons use fewer")
 	flag.Func("rate", "jobs per second at which to measure latency and cost, separated by commas (default 5,50,500)", calls.setRates)
 	flag.DurationVar(&calls.duration, "duration", 5*time.Second, "how long to measure at each rate")
-	ordered := flag.Bool("ordered", false, "measure OnTx with ordered keys instead of comparing jetbox with River")
 	aged := flag.Bool("aged", false, "measure only throughput, and add an inbox with a year of partitions")
-	only := flag.String("only", "", "run only the comparisons whose title contains this text, such as transactions")
+	only := flag.String("only", "", "run only the comparisons whose title contains this text, such as transactions or rules")
 	flag.Parse()
 	if *rounds < 1 || calls.backlog < 0 || int(calls.duration.Seconds()*float64(slices.Min(calls.rates))) < 1 {
 		log.Fatal("-rounds must be positive, -backlog must not be negative, and -duration must be long enough for one job at each -rate")
 	}
 	comparisons := []comparison{calls, {
 		title: "transactions", systems: []system{riverTransactions, jetboxTransactions, jetboxFunction, jetboxBatches}, workers: transactions, backlog: calls.backlog / 3,
+	}, {
+		title: "rules", systems: jetboxRules, workers: transactions, backlog: calls.backlog / 5,
+	}, {
+		title: "rules, one key", systems: []system{underRule("ordered", 1, orderedSQL)}, workers: transactions, backlog: calls.backlog / 40,
 	}}
 	if *aged {
 		comparisons[0].systems, comparisons[0].rates = append(calls.systems, afterAYear(jetboxCalls)), nil
 		comparisons[1].systems = append(comparisons[1].systems, afterAYear(jetboxTransactions))
-	}
-	if *ordered {
-		comparisons = []comparison{
-			{title: "unordered and ordered", systems: []system{jetboxTransactions, jetboxOrdered("1,000 keys", 1000)}, workers: transactions, backlog: calls.backlog / 4},
-			{title: "ordered", systems: []system{jetboxOrdered("one key", 1)}, workers: transactions, backlog: calls.backlog / 40},
-		}
 	}
 	comparisons = slices.DeleteFunc(comparisons, func(c comparison) bool { return !strings.Contains(c.title, *only) })
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)

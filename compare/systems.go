@@ -152,22 +152,35 @@ func onTx(started func(job)) inbox.Handler {
 	})
 }
 
-// jetboxOrdered is like jetboxTransactions, but its subject is ordered, and its jobs are spread over the given number of keys.
-func jetboxOrdered(name string, keys int) system {
+const orderedSQL = `INSERT INTO jetbox.subject (pattern, ordered) VALUES ($1, true)`
+
+// jetboxRules runs the same SQL function without a rule, and under each kind of rule.
+var jetboxRules = []system{
+	underRule("no rule", 1000, ""),
+	underRule("ordered", 1000, orderedSQL),
+	underRule("fair", 1000, `INSERT INTO jetbox.subject (pattern, fair) VALUES ($1, true)`),
+	underRule("at_once: 16", 1000, `INSERT INTO jetbox.subject (pattern, at_once) VALUES ($1, 16)`),
+}
+
+// underRule is like jetboxFunction, but its jobs are spread over the given number of keys, and ruleSQL, unless it is empty,
+// creates a rule for their subject.
+func underRule(name string, keys int, ruleSQL string) system {
 	const insertSQL = `
 INSERT INTO jetbox.outbox (subject, key, payload) SELECT $1, n % $2, payload FROM unnest($3::json[]) WITH ORDINALITY AS job (payload, n)`
-	open := func(ctx context.Context, db *pgxpool.Pool, workers int, started func(job)) (queue, error) {
-		q, err := jetboxTransactions.open(ctx, db, workers, started)
+	s := jetboxFunction
+	s.name = name
+	s.open = func(ctx context.Context, db *pgxpool.Pool, workers int, started func(job)) (queue, error) {
+		q, err := jetboxFunction.open(ctx, db, workers, started)
 		q.insert = func(ctx context.Context, jobs ...job) error {
 			_, err := db.Exec(ctx, insertSQL, subject, keys, jobs)
 			return err
 		}
-		if err == nil {
-			_, err = db.Exec(ctx, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ($1, true)`, subject)
+		if err == nil && ruleSQL != "" {
+			_, err = db.Exec(ctx, ruleSQL, subject)
 		}
 		return q, err
 	}
-	return system{name: name, open: open, doneSQL: jetboxTransactions.doneSQL}
+	return s
 }
 
 // afterAYear returns s with an inbox that has 52 older partitions, each with a thousand jobs of another consumer. Like real old
