@@ -33,6 +33,24 @@ func TestCancel_LocksNoWaitingJobUntilItCommits(t *testing.T) {
 	}
 }
 
+func TestOpenAnswer_IsNotMistakenForAnotherCheckOfTheSameJob(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	id := arrive(t, db, "", "", "due_at", "now()")
+	var isOpen bool
+	checked := make(chan error, 1)
+	rollback(t, db, func(tx pgx.Tx) { // a check that has been preempted while it holds the job's lock
+		must(t, tx, `SELECT pg_advisory_xact_lock_shared(hashtext('jetbox.probe')), jetbox.lock_answers(ARRAY[$1::uuid])`, id)
+		go func() { checked <- db.QueryRow(t.Context(), `SELECT jetbox.is_being_answered($1)`, id).Scan(&isOpen) }()
+		testenv.Eventually(t, "the second check ends or waits for the first", func() bool {
+			return len(checked) > 0 || count(t, db, `SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'advisory'`) > 0
+		})
+	})
+	if err := <-checked; err != nil || isOpen {
+		t.Errorf("is_being_answered = %t, %v", isOpen, err)
+	}
+}
+
 func TestCancel_CommitsUnderRepeatableReadAlthoughItsJobHasGotATurn(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

@@ -1,0 +1,2 @@
+-- +goose Up
+-- The functions that check and record a single job have changed. See functions/load.sql and functions/answer_locks.sql.
