@@ -117,9 +117,10 @@ func (c *sqlCall) find(ctx context.Context, tx pgx.Tx, function string) error {
 	}
 	c.needsJSON = readsPayload.MatchString(text) && !answersToNULL.MatchString(text)
 	// Postgres rejects a set-returning function in COALESCE, so each message has one result even if the function is replaced.
-	result := "to_json(coalesce(%s))::text"
+	// The result is sent as bytes, because the function may change client_encoding.
+	result := "pg_catalog.convert_to(to_json(coalesce(%s))::text, 'UTF8')"
 	if void {
-		result = "CASE WHEN coalesce(%s) IS NULL THEN NULL::text END"
+		result = "CASE WHEN coalesce(%s) IS NULL THEN NULL::bytea END"
 	}
 	result = fmt.Sprintf(result, name+"("+messageSQL+")")
 	c.one, c.many = "SELECT 1, "+result+oneSQL, "SELECT n, "+result+setSQL
@@ -172,10 +173,12 @@ func (c sqlCall) run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (r
 		}
 	}
 	b.Queue(sql, args...).Query(func(rows pgx.Rows) error {
-		var result *string
+		var result []byte
 		var n int
 		_, err := pgx.ForEachRow(rows, []any{&n, &result}, func() error {
-			results = append(results, result)
+			if results = append(results, nil); result != nil {
+				results[len(results)-1] = new(string(result))
+			}
 			return nil
 		})
 		if n != len(results) {

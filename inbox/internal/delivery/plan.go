@@ -1,5 +1,7 @@
 package delivery
 
+import "time"
+
 // plan is what the worker has decided about a delivery before it runs. Several packages make these decisions, so the fields can only be
 // changed through methods.
 type plan struct {
@@ -8,6 +10,7 @@ type plan struct {
 	passedOn    bool
 	withoutRule bool
 	mayBeEarly  bool
+	checkedAt   time.Time
 	broken      int // how many consecutive transactions lost their Postgres connection while running this delivery
 }
 
@@ -61,6 +64,22 @@ func (p *plan) CheckIfEarly() { p.mayBeEarly = true }
 
 // MayBeEarly reports whether the check that CheckIfEarly requests is still needed. Screen clears the request.
 func (p *plan) MayBeEarly() bool { return p.mayBeEarly }
+
+// CheckValid is how long after its check a job may start. No handler is called on an older check. A cancellation waits for 100 ms
+// (migrations/functions/ahead.sql), which leaves time for the call to reach its handler.
+const CheckValid = 80 * time.Millisecond
+
+// NoteCheck records when the message's history was loaded.
+func (p *plan) NoteCheck(at time.Time) { p.checkedAt = at }
+
+// DropCheck makes the message need a new check.
+func (p *plan) DropCheck() { p.checkedAt = time.Time{} }
+
+// CheckedAt returns the time that NoteCheck has recorded.
+func (p *plan) CheckedAt() time.Time { return p.checkedAt }
+
+// IsChecked reports whether the message may start without another check.
+func (p *plan) IsChecked() bool { return time.Since(p.checkedAt) <= CheckValid }
 
 // maxBroken is how many consecutive transactions must lose their connection while running a message before the message is
 // blamed for it.

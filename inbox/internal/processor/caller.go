@@ -12,6 +12,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/queue"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
+	"github.com/jetboxhq/jetbox/internal/database"
 )
 
 const (
@@ -96,7 +97,7 @@ func (c *Caller) run(ctx context.Context, batch []*delivery.Delivery, recording 
 		c.finish(ctx, batch, nil)
 		d.DropRule() // the queue must serialize the message with other messages that have the same key
 		c.Queue.Put(d)
-	case way == delivery.WithCare, c.Postgres.MayRejectWrites():
+	case way == delivery.WithCare, c.Postgres.MayRejectWrites(), !d.IsChecked():
 		c.finish(ctx, batch, c.runChain(ctx, d))
 	default:
 		c.callAndRecord(ctx, batch, recording)
@@ -112,7 +113,7 @@ func (c *Caller) activate(d *delivery.Delivery) bool {
 
 // finish is like Processor.finish, and also lets other deliveries of the message become active.
 func (c *Caller) finish(ctx context.Context, batch []*delivery.Delivery, err error) {
-	c.ahead.forget(batch[0])
+	c.ahead.forget(batch)
 	c.active.Delete(batch[0].Env.ID)
 	c.Processor.finish(ctx, batch, err)
 }
@@ -120,7 +121,7 @@ func (c *Caller) finish(ctx context.Context, batch []*delivery.Delivery, err err
 // screen loads the history of d, and decides how d runs. If a query fails, it returns Skip, and so leaves d to the Processor, which
 // repeats the query and handles the error.
 func (c *Caller) screen(ctx context.Context, d *delivery.Delivery) delivery.Way {
-	if !d.RunsOutside() || c.BeforeBatch(ctx) != nil || c.ahead.apply(d).IsZero() && c.check(ctx, d) != nil || c.finishIfAnswered(ctx, d) != nil {
+	if !d.RunsOutside() || c.BeforeBatch(ctx) != nil || !c.ahead.apply(d) && c.check(ctx, d) != nil || c.finishIfAnswered(ctx, d) != nil {
 		return delivery.Skip
 	}
 	return d.Screen()
@@ -128,11 +129,7 @@ func (c *Caller) screen(ctx context.Context, d *delivery.Delivery) delivery.Way 
 
 // check loads the history of d and of the other jobs that are about to start, using a single statement.
 func (c *Caller) check(ctx context.Context, d *delivery.Delivery) error {
-	return c.checks.do(d, 0, func(ds []*delivery.Delivery) error {
-		ctx, done := c.Postgres.Interruptible(ctx)
-		defer done()
-		return transact.Load(ctx, c.Postgres.Pool, c.Inbox, ds)
-	})
+	return c.checks.do(d, 0, func(ds []*delivery.Delivery) error { return c.load(ctx, ds) })
 }
 
 // callAndRecord calls the handler. The result or the failure is recorded in the background while the next call starts. Later
@@ -193,7 +190,11 @@ func (c *Caller) record(ctx context.Context, ds []*delivery.Delivery) error {
 		}
 	}
 	s, start := newSettlement(ds), time.Now()
-	err := transact.Pipeline(ctx, c.Postgres.Pool, func(b *pgx.Batch) { c.queueWrites(b, s, nil) })
+	settingsSQL := database.OursForGoodSQL
+	if s.isOneSuccess() {
+		settingsSQL = ""
+	}
+	err := transact.PipelineWith(ctx, c.Postgres.Pool, settingsSQL, func(b *pgx.Batch) { c.queueWrites(b, s, nil, nil) })
 	if err != nil {
 		c.Metrics.Rollbacks.Inc()
 		c.Log.LogAttrs(ctx, slog.LevelDebug, "could not record the results in one transaction, so each result is being recorded separately", slog.Any("error", err))

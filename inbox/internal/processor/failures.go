@@ -14,8 +14,7 @@ var errUnrecorded = errors.New("the failed attempt has not been recorded yet")
 // recordFailure settles d, whose attempt has failed, in one transaction with the other attempts that fail at about the same time.
 func (p *Processor) recordFailure(ctx context.Context, d *delivery.Delivery) error {
 	err := p.failures.do(d, unlessKeyed(d, recordEvery), func(ds []*delivery.Delivery) error {
-		_, err := p.transact(ctx, transact.Queued, ds)
-		return err
+		return p.transact(ctx, transact.Queued, ds)
 	})
 	if err == nil {
 		return nil

@@ -19,9 +19,6 @@ import (
 
 const (
 	aheadEvery = 50 * time.Millisecond
-	// aheadValid is how long after its check a job may start without another check. A cancellation waits for 100 ms
-	// (migrations/functions/ahead.sql), which leaves time for the call to reach its handler.
-	aheadValid = 80 * time.Millisecond
 	minAhead   = 4 // a smaller batch would not save queries
 )
 
@@ -83,36 +80,39 @@ func (p *Processor) checkAhead(copies map[*delivery.Delivery]*delivery.Delivery)
 	return err
 }
 
-// apply copies the preloaded history to d if a recent check found d ready for its first attempt. It returns the time at which that
-// check expires, or the zero time if d needs a check of its own.
-func (l *lookahead) apply(d *delivery.Delivery) (validUntil time.Time) {
+// apply copies the preloaded history to d if a recent check found d ready for its first attempt. It returns false if d needs
+// a check of its own.
+func (l *lookahead) apply(d *delivery.Delivery) bool {
 	if !d.MayBeCheckedAhead() {
-		return time.Time{}
+		return false
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	wait.Signal(l.needed)
 	l.starts++
 	c := l.current
-	if c == nil || c.ended[d.Env.ID] || time.Since(c.began) > aheadValid {
-		return time.Time{}
+	if c == nil || c.ended[d.Env.ID] || time.Since(c.began) > delivery.CheckValid {
+		return false
 	}
 	found := c.copies[d]
 	delete(c.copies, d)
 	if found == nil || found.Finished || found.State != delivery.New || found.OnRecord() {
-		return time.Time{}
+		return false
 	}
 	store.AdoptHistory(d, found)
-	return c.began.Add(aheadValid)
+	d.NoteCheck(c.began)
+	return true
 }
 
-// forget is called when the outcome of d has been recorded, which makes the checks of the job's other deliveries outdated.
-func (l *lookahead) forget(d *delivery.Delivery) {
+// forget is called when the outcomes of ds have been recorded, which makes the checks of the jobs' other deliveries outdated.
+func (l *lookahead) forget(ds []*delivery.Delivery) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, c := range []*check{l.current, l.next} {
-		if c != nil && (c == l.next || time.Since(c.began) <= aheadValid) {
-			c.ended[d.Env.ID] = true
+		if c != nil && (c == l.next || time.Since(c.began) <= delivery.CheckValid) {
+			for _, d := range ds {
+				c.ended[d.Env.ID] = true
+			}
 		}
 	}
 }

@@ -16,7 +16,7 @@ func TestLookahead_ReplacesOneCheckOfAFirstAttemptFor80ms(t *testing.T) {
 	for name, change := range map[string]func(l *lookahead, d, loaded *delivery.Delivery){
 		"valid":              func(_ *lookahead, _, _ *delivery.Delivery) { time.Sleep(80 * time.Millisecond) },
 		"expired":            func(_ *lookahead, _, _ *delivery.Delivery) { time.Sleep(81 * time.Millisecond) },
-		"duplicate finished": func(l *lookahead, _, loaded *delivery.Delivery) { l.forget(loaded) },
+		"duplicate finished": func(l *lookahead, _, loaded *delivery.Delivery) { l.forget([]*delivery.Delivery{loaded}) },
 		"in batches":         func(_ *lookahead, d, _ *delivery.Delivery) { d.Handler.TakesBatches = true },
 		"with a turn":        func(_ *lookahead, d, _ *delivery.Delivery) { d.Env.Turn = "1" },
 		"published again":    func(_ *lookahead, d, _ *delivery.Delivery) { d.Env.Resend = "1" },
@@ -30,10 +30,10 @@ func TestLookahead_ReplacesOneCheckOfAFirstAttemptFor80ms(t *testing.T) {
 			loaded := &delivery.Delivery{Handler: h, History: delivery.History{Attempt: 1, Lineage: new("timeline")}}
 			l := &lookahead{current: &check{began: time.Now(), copies: map[*delivery.Delivery]*delivery.Delivery{d: loaded}, ended: map[uuid.UUID]bool{}}}
 			change(l, d, loaded)
-			if got, want := !l.apply(d).IsZero(), name == "valid"; got != want || (d.History == loaded.History && d.Lineage != nil) != want {
+			if got, want := l.apply(d), name == "valid"; got != want || (d.History == loaded.History && d.Lineage != nil) != want {
 				t.Errorf("%s: apply = %t with %+v, want %t", name, got, d.History, want)
 			}
-			if !l.apply(d).IsZero() {
+			if l.apply(d) {
 				t.Errorf("%s: the second apply returned true", name)
 			}
 		})

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/google/uuid"
 	"golang.org/x/sync/semaphore"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/call"
@@ -94,6 +93,7 @@ func (p *Processor) finish(ctx context.Context, batch []*delivery.Delivery, err 
 		p.postpone(ctx, batch, err)
 		unstarted = nil
 	}
+	p.ahead.forget(batch)
 	p.Queue.Finish(batch, unstarted...)
 	if len(unstarted) > 0 {
 		p.giveBackIfClosed(ctx)
@@ -112,54 +112,21 @@ func (p *Processor) HandOver(ctx context.Context, ds []*delivery.Delivery) {
 	p.Broker.GiveBack(ctx, ds, delivery.Handover)
 }
 
-// process runs batch in one transaction. It returns the messages that still belong to the batch, and the subset that has to go back
-// to the queue, where any free processor can take it. It returns an error if processing cannot continue at the moment.
-//
-// If the transaction fails, as when a handler breaks its connection, each of its messages runs again in a transaction of its own.
+// process runs batch. It returns the messages that still belong to the batch, and the subset that has to go back to the queue, where any
+// free processor can take it. It returns an error if processing cannot continue at the moment.
 func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) (own, unstarted []*delivery.Delivery, err error) {
 	if err := p.Postgres.Insist(p.Open, func() error { return verdict.AsOutage(p.BeforeBatch(ctx)) }); err != nil {
 		return batch, nil, err
 	}
-	if p.Open.Err() != nil {
+	switch d := batch[0]; {
+	case p.Open.Err() != nil:
 		return batch, nil, transact.ErrHalt
+	case len(batch) == 1 && d.IsIsolated() && p.Outside != nil:
+		return batch, nil, p.runOwn(ctx, d)
+	case isLoneJob(batch):
+		return batch, nil, p.processJob(ctx, d)
 	}
-	first := batch[0]
-	if len(batch) == 1 && first.IsIsolated() && p.Outside != nil {
-		return batch, nil, p.runOwn(ctx, first)
-	}
-	distinct, _ := p.Successors.LeaveRoom(withoutCopies(batch))
-	runAll := p.transact
-	if len(batch) == 1 {
-		runAll = p.tryTransact // the caller records a failure
-	}
-	r, err := runAll(ctx, transact.Queued, distinct)
-	own = delivery.Without(batch, r.returned)
-	switch {
-	case errors.Is(err, transact.ErrHalt), errors.Is(err, errUnrecorded):
-		return own, nil, err
-	case err != nil:
-		p.Metrics.Rollbacks.Inc()
-		transact.RetryAlone(r.started, err)
-		r.started = nil
-	}
-	unstarted = delivery.Without(own, r.started)
-	switch {
-	case len(batch) == 1 && len(unstarted) == 1:
-		return own, nil, p.runOwn(ctx, first)
-	case err == nil && len(distinct) == 1 && distinct[0].Next != nil:
-		return own, unstarted, p.followChain(ctx, distinct[0])
-	}
-	return own, unstarted, nil
-}
-
-// withoutCopies returns the first delivery of each message in batch.
-func withoutCopies(batch []*delivery.Delivery) []*delivery.Delivery {
-	seen := make(map[uuid.UUID]bool, len(batch))
-	return delivery.Those(batch, func(d *delivery.Delivery) bool {
-		isCopy := seen[d.Env.ID]
-		seen[d.Env.ID] = true
-		return !isCopy
-	})
+	return p.processBatch(ctx, batch)
 }
 
 // runOwn runs a message that cannot share a transaction, or moves it to the Outside queue if it is an external call. While a handler is

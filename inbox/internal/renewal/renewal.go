@@ -44,12 +44,14 @@ const refreshEvery = time.Second
 
 // Objects below OID 16384 belong to Postgres itself.
 const (
-	// typesSQL returns a checksum of the settings of the database and the role, of all domains and enums, and of the column types of the
+	// typesSQL returns a checksum of the isolation level, of the settings of the database and the role, of all domains and enums, and of the column types of the
 	// tables that are named in $1 or whose rows a function returns.
 	typesSQL = `
 SELECT coalesce(sum(pg_catalog.hashtext(definition)), 0) FROM (
 	SELECT setconfig::text FROM pg_catalog.pg_db_role_setting WHERE (setrole = 0 OR pg_catalog.pg_get_userbyid(setrole) = session_user)
 		AND setdatabase IN (0, (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()))
+	UNION ALL
+	SELECT pg_catalog.current_setting('default_transaction_isolation')
 	UNION ALL
 	SELECT concat(oid, typname) FROM pg_catalog.pg_type WHERE oid >= 16384 AND typtype IN ('d', 'e')
 	UNION ALL

@@ -20,8 +20,9 @@ import (
 // preparedKey is the key in a connection's CustomData for the set of statements that a successful Commit has sent.
 const preparedKey = "jetbox.prepared"
 
-// reclaimSQL restores the worker's role and the settings of its statements, for the rest of the transaction.
-var reclaimSQL = database.OursForGoodSQL + `, pg_catalog.set_config('role', $1, true)`
+// reclaimSQL restores the worker's role and the settings of its statements, for the rest of the transaction. Its last two columns are
+// the role before and afterwards.
+var reclaimSQL = database.OursForGoodSQL + `, pg_catalog.current_setting('role'), pg_catalog.set_config('role', $1, true)`
 
 // Send sends statements that have to precede Commit, with the worker's own role and settings.
 func (t *Transaction) Send(ctx context.Context, b *pgx.Batch) error {
@@ -47,15 +48,27 @@ func (t *Transaction) queueReclaim(b *pgx.Batch) {
 		t.hasSavepoint = false
 	}
 	t.queueUser(b)
-	b.Queue(reclaimSQL, t.role)
+	b.Queue(reclaimSQL, t.guard.role).QueryRow(func(row pgx.Row) error {
+		var role string
+		err := row.Scan(nil, nil, nil, &role, nil)
+		t.changedRole = t.changedRole || role != t.guard.role
+		return err
+	})
+}
+
+func (t *Transaction) changedUser() bool {
+	return t.conn.PgConn().ParameterStatus("session_authorization") != t.guard.user
 }
 
 // queueUser restores the session's user for the rest of the transaction, if the handler has changed it.
 func (t *Transaction) queueUser(b *pgx.Batch) {
-	if t.Tx.Conn().PgConn().ParameterStatus("session_authorization") != t.user {
-		b.Queue(`SELECT pg_catalog.set_config('session_authorization', $1, true)`, t.user)
+	if t.changedUser() {
+		b.Queue(`SELECT pg_catalog.set_config('session_authorization', $1, true)`, t.guard.user)
 	}
 }
+
+// Role returns the worker's own role.
+func (t *Transaction) Role() string { return t.guard.role }
 
 // Commit calls record to queue the statements that record the outcomes. It sends them, the COMMIT and the reset of the session in one
 // round trip. If Postgres stalls, Commit retries only the recording, because a full rollback would run the handler again.
@@ -66,16 +79,13 @@ func (t *Transaction) Commit(ctx context.Context, record func(*pgx.Batch)) error
 	if !t.reclaimed {
 		t.queueReclaim(&b)
 	}
-	if t.called {
+	if t.called != nil {
 		b.Queue(store.BeforeRecordSQL)
 	}
 	for ; ; b = (pgx.Batch{}) {
 		record(&b)
 		err := t.tryCommit(ctx, &b)
-		if err == nil {
-			return nil
-		}
-		if err = fmt.Errorf("%w: %w", verdict.ErrRecord, store.Explain(err)); !t.called || !store.IsStalled(err) {
+		if t.called == nil || !store.IsStalled(err) {
 			return err
 		}
 		if err := database.Exec(ctx, t.Tx, "try again after a stall", store.UndoRecordSQL); err != nil {
@@ -84,10 +94,53 @@ func (t *Transaction) Commit(ctx context.Context, record func(*pgx.Batch)) error
 	}
 }
 
-func (t *Transaction) tryCommit(ctx context.Context, b *pgx.Batch) error {
-	conn, committed := t.Tx.Conn(), queueCommit(b)
-	if !t.called {
-		return sendWithCommit(ctx, conn, b)
+// CommitSuccess is like Commit, if the first statement that record queues is [store.Store.RecordOne]. That statement restores the worker's
+// role and settings itself, so the usual job needs no reclaimSQL. However, it starts with those that the handler has left. If they stop
+// it, Commit takes over, and records all further jobs of this handler.
+func (t *Transaction) CommitSuccess(ctx context.Context, record func(*pgx.Batch)) error {
+	if t.called == nil {
+		return t.Commit(ctx, record)
+	}
+	if keeps, _ := t.postgres.keepsRole.Load(t.called); keeps == true && !t.hasSavepoint && !t.changedUser() {
+		if done, err := t.tryWithoutReclaiming(ctx, record); done {
+			return err
+		}
+	}
+	err := t.Commit(ctx, record)
+	if t.changedRole {
+		t.postgres.keepsRole.Store(t.called, false)
+	} else if err == nil {
+		t.postgres.keepsRole.LoadOrStore(t.called, true)
+	}
+	return err
+}
+
+// tryWithoutReclaiming returns false if Commit has to take over.
+func (t *Transaction) tryWithoutReclaiming(ctx context.Context, record func(*pgx.Batch)) (done bool, err error) {
+	ctx, stop := t.postgres.Interruptible(ctx)
+	defer stop()
+	var b pgx.Batch
+	b.Queue(store.BeforeRecordSQL)
+	record(&b)
+	err = t.tryCommit(ctx, &b)
+	stopped := (database.IsForbidden(err) || isTimeout(err)) && !verdict.Is[verdict.CommitError](err)
+	if !stopped && !store.IsStalled(err) {
+		return true, err
+	}
+	_, undoErr := t.Tx.Exec(ctx, store.UndoRecordSQL)
+	return undoErr != nil, errors.Join(err, undoErr)
+}
+
+// tryCommit sends b with the COMMIT. Its errors wrap verdict.ErrRecord.
+func (t *Transaction) tryCommit(ctx context.Context, b *pgx.Batch) (err error) {
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("%w: %w", verdict.ErrRecord, store.Explain(err))
+		}
+	}()
+	conn, committed := t.conn, queueCommit(b)
+	if t.called == nil {
+		return sendWithCommit(ctx, conn, t.Tx.SendBatch, b)
 	}
 	for _, sql := range t.session.ResetSQL() {
 		b.Queue(sql)
@@ -100,7 +153,7 @@ func (t *Transaction) tryCommit(ctx context.Context, b *pgx.Batch) error {
 			return err
 		}
 	}
-	err := sendWithCommit(ctx, conn, b)
+	err = sendWithCommit(ctx, conn, t.Tx.SendBatch, b)
 	switch {
 	case err == nil:
 		t.session.Restore(ctx, conn)
@@ -127,7 +180,7 @@ func notePrepared(conn *pgconn.PgConn, prepared map[string]bool, b *pgx.Batch) {
 }
 
 // Release returns the connection to the pool after a successful Commit.
-func (t *Transaction) Release() { t.conn.Release() }
+func (t *Transaction) Release() { t.pooled.Release() }
 
 // errMadeReadOnly is not an outage. The job runs again in mode Alone, where it can be recorded.
 var errMadeReadOnly = errors.New("the handler has made its transaction read-only, so the job could not be recorded")
@@ -136,14 +189,14 @@ var errMadeReadOnly = errors.New("the handler has made its transaction read-only
 // in a verdict.Outage if Postgres itself has failed.
 func (t *Transaction) Undo(ctx context.Context, ds []*delivery.Delivery, err error) error {
 	if errors.Is(err, verdict.ErrAbandoned) { // the abandoned handler is still using the connection, so close its socket
-		return errors.Join(err, t.conn.Hijack().PgConn().Conn().Close())
+		return errors.Join(err, t.pooled.Hijack().PgConn().Conn().Close())
 	}
-	defer t.conn.Release()
-	conn := t.Tx.Conn()
+	defer t.pooled.Release()
+	conn := t.conn
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()
 	// If the rollback fails, Release closes the connection, which has the same effect.
-	if !t.called {
+	if t.called == nil || !t.hasBegun() {
 		rollBack(ctx, conn)
 	} else if conn.PgConn().Exec(ctx, `ROLLBACK; `+strings.Join(t.session.ResetSQL(), "; ")).Close() == nil {
 		defer t.session.Restore(ctx, conn)
@@ -154,7 +207,7 @@ func (t *Transaction) Undo(ctx context.Context, ds []*delivery.Delivery, err err
 		err := conn.QueryRow(ctx, `SELECT current_setting('transaction_read_only') = 'off'`).Scan(&writable)
 		return err == nil && writable
 	}
-	if t.called && errors.Is(err, verdict.ErrRecord) && database.Code(err) == "25006" && writable() {
+	if t.called != nil && errors.Is(err, verdict.ErrRecord) && database.Code(err) == "25006" && writable() {
 		return errMadeReadOnly
 	}
 	o := verdict.OutageOf(err, conn.IsClosed(), writable)

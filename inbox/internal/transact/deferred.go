@@ -14,15 +14,15 @@ import (
 // fireDeferred runs the pending deferred constraints and triggers. As during the COMMIT, they run with the worker's role and
 // without a statement_timeout.
 func (t *Transaction) fireDeferred(ctx context.Context, tx pgx.Tx) error {
-	if err := intact(tx); err != nil {
+	if err := t.intact(); err != nil || !t.hasBegun() {
 		return err
 	}
 	var b pgx.Batch
 	t.queueUser(&b)
-	b.Queue(`SELECT pg_catalog.set_config('role', $1, true), pg_catalog.set_config('statement_timeout', '0', true)`, t.role)
+	b.Queue(`SELECT pg_catalog.set_config('role', $1, true), pg_catalog.set_config('statement_timeout', '0', true)`, t.guard.role)
 	b.Queue(`SET CONSTRAINTS ALL IMMEDIATE`)
 	b.Queue(`SET CONSTRAINTS ALL DEFERRED`) // the application's triggers on jetbox's tables must still wait for the COMMIT
-	if err := tx.Conn().SendBatch(ctx, &b).Close(); err != nil {
+	if err := tx.SendBatch(ctx, &b).Close(); err != nil {
 		return fmt.Errorf("run the deferred constraints and triggers: %w", err)
 	}
 	return nil

@@ -44,16 +44,18 @@ func PipelineWith(ctx context.Context, db *pgxpool.Pool, settingsSQL string, que
 	}
 	queue(&b)
 	queueCommit(&b)
-	if err = sendWithCommit(ctx, conn.Conn(), &b); err != nil {
+	if err = sendWithCommit(ctx, conn.Conn(), conn.SendBatch, &b); err != nil {
 		rollBack(ctx, conn.Conn())
 	}
 	return err
 }
 
+const commitSQL = `COMMIT`
+
 // queueCommit adds a COMMIT to b. After b has been sent, the result tells whether the COMMIT has succeeded.
 func queueCommit(b *pgx.Batch) (committed *bool) {
 	committed = new(bool)
-	b.Queue(`COMMIT`).Fn = func(results pgx.BatchResults) error {
+	b.Queue(commitSQL).Fn = func(results pgx.BatchResults) error {
 		done, err := results.Exec()
 		if err != nil {
 			return verdict.CommitError{Err: err}
@@ -66,17 +68,17 @@ func queueCommit(b *pgx.Batch) (committed *bool) {
 	return committed
 }
 
-// sendWithCommit sends b, which contains a COMMIT.
+// sendWithCommit calls send to send b, which contains a COMMIT, on conn.
 //
 // The server may wait for a standby during the COMMIT. When pgx closes a broken connection, it first sends a cancel
 // request. That request would end the wait, and other sessions would see a commit that the standby does not have. pgx
 // has no option to skip the request, so the key that authorizes it is cleared temporarily. This relies on SecretKey
 // returning the connection's own slice, which TestRun_LeavesToTheServerWhatWaitsForAStandby checks.
-func sendWithCommit(ctx context.Context, conn *pgx.Conn, b *pgx.Batch) error {
+func sendWithCommit(ctx context.Context, conn *pgx.Conn, send func(context.Context, *pgx.Batch) pgx.BatchResults, b *pgx.Batch) error {
 	key := conn.PgConn().SecretKey()
 	saved := slices.Clone(key)
 	clear(key)
-	err := conn.SendBatch(ctx, b).Close()
+	err := send(ctx, b).Close()
 	if !conn.IsClosed() {
 		copy(key, saved)
 	}

@@ -32,6 +32,7 @@ type Postgres struct {
 	LongestCall time.Duration // the longest timeout of the handlers that run in a transaction
 
 	statements sync.Map // maps the contexts that Interruptible has returned to their cancel functions
+	keepsRole  sync.Map // for each handler that has succeeded, whether it has always left the worker's role in place
 
 	outage  atomic.Pointer[outage] // the current outage, or nil if there is none
 	renewed atomic.Int64           // when Renew last dropped the pool's connections, in Unix nanoseconds
