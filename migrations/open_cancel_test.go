@@ -81,7 +81,7 @@ func TestTurns_SkipALockedJobWithoutLettingItsKeyOvertakeIt(t *testing.T) {
 	rollback(t, db, func(tx pgx.Tx) {
 		must(t, tx, `SELECT jetbox.cancel(id) FROM unnest($1::uuid[]) id`, locked)
 		must(t, tx, `SET CONSTRAINTS ALL IMMEDIATE`)
-		withoutWaiting(t, db, `SELECT jetbox.pass_turn('`+running+`', '`+running+`', 'JOBS', '^jobs', '1 minute', true)`)
+		withoutWaiting(t, db, `SELECT jetbox.pass_turn('worker', '`+running+`', '`+running+`', 'JOBS', '^jobs', '1 minute', true)`)
 		withoutWaiting(t, db, `SELECT jetbox.give_turns('infinity')`)
 		if got := ask[string](t, db, withTurnSQL); got != "free" {
 			t.Errorf("the lines with a turn are %q, want only the one without a locked job", got)
@@ -106,7 +106,7 @@ func TestPassTurn_DoesNotStartAJobWhoseCancellationIsOpen(t *testing.T) {
 	rollback(t, db, func(tx pgx.Tx) {
 		must(t, tx, `SELECT jetbox.cancel($1)`, cancelled)
 		for key, want := range map[string]int64{"cancelled": 0, "other": 1} {
-			if got := count(t, db, `SELECT FROM jetbox.pass_turn($1, $1, 'JOBS', '', '1 minute', true)`, running[key]); got != want {
+			if got := count(t, db, `SELECT FROM jetbox.pass_turn('worker', $1, $1, 'JOBS', '', '1 minute', true)`, running[key]); got != want {
 				t.Errorf("the turn of the key %q was passed to %d jobs, want %d", key, got, want)
 			}
 		}

@@ -31,6 +31,16 @@ EXCEPTION WHEN SQLSTATE 'JB999' THEN
 	NULL;
 END $$;
 
+-- plain_turns is take_turns for a check ahead. It returns the messages among ids that have their turn, and whose start take_turns would
+-- not have to record. The others are checked when they start.
+CREATE OR REPLACE FUNCTION jetbox.plain_turns(ids uuid[]) RETURNS TABLE (id uuid, rule text, version bigint)
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+	RETURN QUERY SELECT w.message_id, w.pattern COLLATE "default", w.rule_version FROM jetbox.waiting w
+	WHERE w.message_id = ANY (ids) AND (w.turn_at IS NOT NULL AND NOT w.unstarted AND w.unique_key IS NULL) IS TRUE
+		AND NOT EXISTS (SELECT FROM jetbox.relay_dropped);
+END $$;
+
 -- stop_checks_ahead waits until all checks have expired, and prevents new ones until the caller's transaction ends, so later calls in
 -- that transaction do not wait. Cancellations, pauses and changes of rules call it. any_cancellation_is_open tests the same lock.
 CREATE OR REPLACE FUNCTION jetbox.stop_checks_ahead() RETURNS void LANGUAGE plpgsql SET lock_timeout = 0 AS $$

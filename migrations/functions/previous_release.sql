@@ -119,3 +119,11 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqsc
 		LIMIT most FOR UPDATE SKIP LOCKED));
 	SELECT * FROM jetbox.take_postponed($1, $2)
 $$;
+
+CREATE OR REPLACE FUNCTION jetbox.pass_turn(ends uuid, carrier uuid, stream text, subjects text, at_most interval, young boolean)
+RETURNS TABLE (id bigint, head uuid, message_id uuid, subject text, key text, headers text, payload text, payload_bytes bytea, content_type text)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+BEGIN
+	RETURN QUERY SELECT p.id, p.head, p.message_id, p.subject, p.key, p.headers, p.payload, p.payload_bytes, p.content_type
+	FROM jetbox.pass_turn(NULL, ends, carrier, stream, subjects, at_most, young) p;
+END $$;

@@ -38,7 +38,7 @@ func (d *Delivery) OnSettled(settled func(isReturned bool, delay time.Duration))
 }
 
 // Behind returns a Delivery for a successor of head. The successor has no turn of its own, so it uses the turn of head. It also inherits
-// head's Lineage, because a successor that is an external call starts without its own check in Postgres.
+// head's Lineage, because a successor that is an external call usually starts without a check of its own.
 func (s *Stored) Behind(head *Delivery, position int64) (*Delivery, error) {
 	meta := &jetstream.MsgMetadata{Stream: head.Meta.Stream, Consumer: head.Meta.Consumer, Timestamp: head.Meta.Timestamp, NumDelivered: 1}
 	return s.delivery(Message{Meta: meta, Head: head, Position: position}, head.Env.Turn, head.Lineage)

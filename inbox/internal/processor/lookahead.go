@@ -70,14 +70,15 @@ func (p *Processor) LookAhead(ctx context.Context) {
 	}
 }
 
-// checkAhead loads the histories of copies, and deletes those on which their jobs may not rely.
+// checkAhead deletes the copies whose jobs may not rely on a check ahead, and loads the histories of the others.
 func (p *Processor) checkAhead(copies map[*delivery.Delivery]*delivery.Delivery) error {
 	var permit store.Permit
-	err := transact.PipelineWith(p.Open, p.Postgres.Pool, "", func(b *pgx.Batch) {
-		p.Inbox.LoadAhead(b, slices.Collect(maps.Values(copies)), &permit)
-	})
+	err := transact.PipelineWith(p.Open, p.Postgres.Pool, "", permit.Ask)
 	maps.DeleteFunc(copies, func(_, loaded *delivery.Delivery) bool { return !permit.Covers(loaded) })
-	return err
+	if err != nil || len(copies) == 0 {
+		return err
+	}
+	return transact.PipelineWith(p.Open, p.Postgres.Pool, "", func(b *pgx.Batch) { p.Inbox.LoadAhead(b, slices.Collect(maps.Values(copies))) })
 }
 
 // apply copies the preloaded history to d if a recent check found d ready for its first attempt. It returns false if d needs

@@ -134,7 +134,7 @@ func (s *Successors) follow(head *delivery.Delivery, w *successor) (*delivery.De
 const passFor = 10 * time.Second
 
 const (
-	passTurnSQL  = `SELECT ` + successorColumns + ` FROM jetbox.pass_turn($1, $2, $3, ` + subjectsSQL + `, $5, $6)`
+	passTurnSQL  = `SELECT ` + successorColumns + `, is_new FROM jetbox.pass_turn($7, $1, $2, $3, $4, $5, $6)`
 	showTurnsSQL = `SELECT jetbox.show_turns($1, $2)`
 )
 
@@ -161,11 +161,17 @@ func (s *Successors) PassTurn(b *pgx.Batch, d *delivery.Delivery) bool {
 	if age > limit {
 		return false
 	}
-	lasts := d.Handler.Limits.Timeout + s.AckWait
+	lasts, sent := d.Handler.Limits.Timeout+s.AckWait, time.Now()
 	b.Queue(passTurnSQL, d.ID(), head.ID(), s.Stream, wildcard.Pattern(subjects), lasts, age < fairTime, s.Inbox.Consumer).Query(func(rows pgx.Rows) error {
-		found, err := pgx.CollectRows(rows, pgx.RowToStructByName[successor])
-		if err == nil && len(found) > 0 {
-			d.Next, err = s.follow(head, &found[0])
+		found, err := pgx.CollectRows(rows, pgx.RowToStructByName[struct {
+			successor
+			IsNew bool
+		}])
+		if err != nil || len(found) == 0 {
+			return err
+		}
+		if d.Next, err = s.follow(head, &found[0].successor); err == nil && found[0].IsNew {
+			d.Next.NoteCheck(sent)
 		}
 		return err
 	})

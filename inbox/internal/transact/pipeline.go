@@ -23,6 +23,12 @@ func Pipeline(ctx context.Context, db *pgxpool.Pool, queue func(*pgx.Batch)) err
 
 // Load loads the History of each delivery, in a transaction of its own.
 func Load(ctx context.Context, db *pgxpool.Pool, inbox store.Store, ds []*delivery.Delivery) error {
+	if store.MayBeNew(ds) {
+		var isNew *bool
+		if err := PipelineWith(ctx, db, "", func(b *pgx.Batch) { isNew = inbox.LoadIfNew(b, ds[0]) }); err != nil || *isNew {
+			return err
+		}
+	}
 	settingsSQL := database.OursForGoodSQL
 	if store.IsPlain(ds) {
 		settingsSQL = ""
