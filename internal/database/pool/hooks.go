@@ -24,11 +24,16 @@ type statement struct {
 	types   []uint32
 	formats []int16
 	args    [][]byte
+
+	copies bool   // it is a COPY FROM STDIN
+	rows   []byte // the input of the COPY
 }
 
 // recorder collects the statements that a connection sends while its hooks are running.
 type recorder struct {
-	on        atomic.Bool
+	on atomic.Bool
+
+	mu        sync.Mutex // pgx sends the input of a COPY from another goroutine
 	prepared  map[string]statement
 	sent      []statement
 	succeeded int // how many statements were sent before the current round trip
@@ -51,7 +56,9 @@ func addRecorder(buildFrontend *pgconn.BuildFrontendFunc, afterConnect *pgconn.A
 	}
 	*onPgError = func(conn *pgconn.PgConn, e *pgconn.PgError) bool {
 		if r, ok := conn.CustomData()[recorderKey].(*recorder); ok && r.on.Load() { // a hook may ignore the error, such as for an optional type
+			r.mu.Lock()
 			r.sent = r.sent[:r.succeeded]
+			r.mu.Unlock()
 		}
 		return onError == nil || onError(conn, e)
 	}
@@ -83,17 +90,19 @@ func recorded(hook func(context.Context, *pgx.Conn) error) func(context.Context,
 	}
 }
 
-// Write receives the messages of one round trip.
+// Write receives the messages of one round trip, or a part of the input of a COPY.
 func (r *recorder) Write(messages []byte) (int, error) {
 	if !r.on.Load() {
 		return len(messages), nil
 	}
-	r.succeeded = len(r.sent)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	var statements []statement
 	in := pgproto3.NewBackend(bytes.NewReader(messages), nil)
 	for message, err := in.Receive(); err == nil; message, err = in.Receive() {
 		switch m := message.(type) {
 		case *pgproto3.Query:
-			r.sent = append(r.sent, statement{sql: m.String})
+			statements = append(statements, statement{sql: m.String})
 		case *pgproto3.Parse:
 			r.prepared[m.Name] = statement{sql: m.Query, types: slices.Clone(m.ParameterOIDs)}
 		case *pgproto3.Bind:
@@ -102,10 +111,50 @@ func (r *recorder) Write(messages []byte) (int, error) {
 			for _, arg := range m.Parameters {
 				s.args = append(s.args, bytes.Clone(arg))
 			}
-			r.sent = append(r.sent, s)
+			statements = append(statements, s)
+		case *pgproto3.CopyData: // pgx writes each message of a COPY separately
+			r.addRows(m.Data)
+			return len(messages), nil
+		case *pgproto3.CopyDone, *pgproto3.CopyFail:
+			r.addRows(nil)
+			return len(messages), nil
 		}
 	}
+	r.succeeded = len(r.sent)
+	if !isSentByPgx() {
+		r.sent = append(r.sent, statements...)
+	}
 	return len(messages), nil
+}
+
+// addRows adds to the input of the running COPY, unless that has already failed.
+func (r *recorder) addRows(rows []byte) {
+	if len(r.sent) > r.succeeded {
+		s := &r.sent[len(r.sent)-1]
+		s.copies, s.rows = true, append(s.rows, rows...)
+	}
+}
+
+// pgxOwn lists the methods whose statements serve only pgx, and are not repeated. DeallocateAll would remove statements that pgx
+// has prepared since.
+var pgxOwn = []string{
+	"github.com/jackc/pgx/v5.(*Conn).LoadType",
+	"github.com/jackc/pgx/v5.(*Conn).LoadTypes",
+	"github.com/jackc/pgx/v5.(*Conn).DeallocateAll",
+	"github.com/jackc/pgx/v5/pgconn.(*PgConn).Ping",
+}
+
+// isSentByPgx reports whether one of pgxOwn is among its callers. The text of a statement cannot tell, because it varies with the
+// versions of pgx and Postgres.
+func isSentByPgx() bool {
+	var callers [32]uintptr
+	frames := runtime.CallersFrames(callers[:runtime.Callers(0, callers[:])])
+	for {
+		frame, more := frames.Next()
+		if found := slices.Contains(pgxOwn, frame.Function); found || !more {
+			return found
+		}
+	}
 }
 
 // startSession gives conn its Session, after its last hook has run.
@@ -117,9 +166,12 @@ func startSession(conn *pgconn.PgConn, last *spare) {
 // repeat runs the statements in order.
 func repeat(ctx context.Context, conn *pgconn.PgConn, statements []statement) (err error) {
 	for _, s := range statements {
-		if len(s.args) == 0 { // the text may consist of several statements
+		switch {
+		case s.copies:
+			_, err = conn.CopyFrom(ctx, bytes.NewReader(s.rows), s.sql)
+		case len(s.args) == 0: // the text may consist of several statements
 			err = conn.Exec(ctx, s.sql).Close()
-		} else {
+		default:
 			_, err = conn.ExecParams(ctx, s.sql, s.args, s.types, s.formats, nil).Close()
 		}
 		if err != nil {
