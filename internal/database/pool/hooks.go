@@ -158,9 +158,9 @@ func isSentByPgx() bool {
 }
 
 // startSession gives conn its Session, after its last hook has run.
-func startSession(conn *pgconn.PgConn, last *spare) {
+func startSession(conn *pgconn.PgConn) {
 	r := conn.CustomData()[recorderKey].(*recorder)
-	conn.CustomData()[sessionKey] = &Session{setUp: r.sent, spare: last}
+	conn.CustomData()[sessionKey] = &Session{setUp: r.sent}
 }
 
 // repeat runs the statements in order.

@@ -56,11 +56,10 @@ func NewWithExtra(ctx context.Context, cfg *pgxpool.Config, n int32) (db *pgxpoo
 	if tracer != nil {
 		tracers = multitracer.New(tracer)
 	}
-	last := &spare{}
-	tracers.PoolAcquireTracers = append(tracers.PoolAcquireTracers, background, growing, last)
+	tracers.PoolAcquireTracers = append(tracers.PoolAcquireTracers, background, growing)
 	tracers.PoolReleaseTracers = append(tracers.PoolReleaseTracers, background)
 	cfg.ConnConfig.Tracer = tracers
-	trackSessions(cfg, last)
+	trackSessions(cfg)
 	if cfg.ShouldPing == nil {
 		cfg.ShouldPing = func(ctx context.Context, p pgxpool.ShouldPingParams) bool {
 			doubtful := p.IdleDuration > time.Second || database.MayHaveTimedOut(p.Conn.PgConn(), p.IdleDuration)
@@ -77,7 +76,6 @@ func NewWithExtra(ctx context.Context, cfg *pgxpool.Config, n int32) (db *pgxpoo
 		db, err = new2(ctx, cfg, &pooler)
 	}
 	pooler.db.Store(db)
-	last.db.Store(db)
 	return db, err
 }
 
@@ -128,10 +126,10 @@ func new2(ctx context.Context, cfg *pgxpool.Config, pooler *fullPooler) (*pgxpoo
 }
 
 // trackSessions gives each connection its Session once the hooks have run, and ends that session with the connection.
-func trackSessions(cfg *pgxpool.Config, last *spare) {
+func trackSessions(cfg *pgxpool.Config) {
 	afterConnect, beforeClose := recorded(cfg.AfterConnect), cfg.BeforeClose
 	cfg.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error {
-		defer startSession(conn.PgConn(), last)
+		defer startSession(conn.PgConn())
 		return afterConnect(ctx, conn)
 	}
 	cfg.BeforeClose = func(conn *pgx.Conn) {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/multitracer"
@@ -18,18 +17,21 @@ import (
 //
 //   - On a direct connection, the reset is followed by the statements of the AfterConnect hooks.
 //   - A pooler in session mode has applied settings of its own, which are restored too.
-//   - A pooler in transaction mode would pass the session to another client, who may rely on the custom settings of the pooler's
-//     connect_query. The session is therefore ended instead, by closing the connection inside a transaction. The exception is
-//     the last connection to a full pooler: see spare.
+//   - Behind a pooler in transaction mode, the connection is closed inside a transaction after the reset.
+//
+// A pooler's other clients must get neither what a handler has left, nor a session without the custom settings of PgBouncer's
+// connect_query. So a reset is always committed, and a connection is closed only inside a later transaction. PgBouncer then ends
+// the session. PgDog and PgCat roll back and reuse it.
+//
+// A connection that is closed during a job needs no reset, because the rollback undoes the handler's changes. The exceptions are
+// advisory locks, prepared statements and the state of sequences, which PgDog and PgCat may pass on.
 type Session struct {
 	setUp    []statement // repeated after each reset
 	examined bool
 	pooled   bool
 	shared   bool // the pooler is in transaction mode
 
-	spare   *spare
-	lent    []statement // restores the settings and role that the session had at the start of the transaction, if shared is true
-	closing bool        // spare counts the connection as closing
+	lent [2]string // restores the settings and role that the session had at the start of the transaction, if shared is true
 }
 
 const sessionKey = "jetbox.handlers"
@@ -47,9 +49,7 @@ func IsOwn(db *pgxpool.Pool) bool {
 const pooledStateSQL = `
 SELECT 'SELECT ' || coalesce(string_agg(format('pg_catalog.set_config(%L, %L, false)', name, setting), ', '), ''),
 	format('SELECT pg_catalog.set_config(%L, %L, false)', 'role', pg_catalog.current_setting('role'))
-FROM ` + changedSQL
-
-const changedSQL = `pg_catalog.pg_settings WHERE source = 'session' AND name NOT IN ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')`
+FROM pg_catalog.pg_settings WHERE source = 'session' AND name NOT IN ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')`
 
 // deallocateSQL removes what PREPARE has created, so that a hook's PREPARE can be repeated. DEALLOCATE ALL would also remove pgx's statements.
 const (
@@ -85,17 +85,15 @@ func SessionOf(ctx context.Context, conn *pgx.Conn) (s *Session, err error) {
 	return s, nil
 }
 
-// Begin queues a query that saves the session's settings, if the pooler is in transaction mode. Call it after queuing BEGIN, and before
-// any statement that changes a setting.
+// Begin queues a query that saves the session's settings, if the pooler is in transaction mode. A pooler that reuses the session
+// expects to find the settings that it has applied. Call Begin after queuing BEGIN, and before any statement that changes a setting.
 func (s *Session) Begin(b *pgx.Batch) {
 	if s.shared {
-		s.lent = make([]statement, 2)
-		b.Queue(pooledStateSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&s.lent[0].sql, &s.lent[1].sql) })
+		b.Queue(pooledStateSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&s.lent[0], &s.lent[1]) })
 	}
 }
 
 // resetSQL is DISCARD ALL, except that it keeps the prepared statements and their plans. set_config with NULL is the same as RESET.
-// RESET ALL must come first, because Restore can skip it.
 var resetSQL = []string{
 	`RESET ALL`, `CLOSE ALL`, `UNLISTEN *`, `DISCARD TEMP`, `DISCARD SEQUENCES`,
 	`SELECT pg_catalog.pg_advisory_unlock_all(), pg_catalog.set_config('session_authorization', NULL, false), pg_catalog.set_config('role', NULL, false)`,
@@ -104,33 +102,28 @@ var resetSQL = []string{
 // ResetSQL returns the statements that must follow a handler's COMMIT or ROLLBACK in the same round trip, because a pooler may
 // pass the session on as soon as that round trip has ended. Call Restore after they have succeeded, and otherwise close the connection.
 func (s *Session) ResetSQL() []string {
-	if s.shared {
-		return []string{`BEGIN`}
+	switch {
+	case s.shared: // the last BEGIN keeps the pooler from passing the session on
+		return slices.Concat([]string{`BEGIN`}, resetSQL, s.lent[:], []string{`COMMIT`, `BEGIN`})
+	case s.pooled: // if the reset fails, its transaction stays open
+		return slices.Concat([]string{`BEGIN`}, resetSQL, []string{`COMMIT`})
 	}
 	return resetSQL
 }
 
 // Restore completes a reset. It closes conn if the connection cannot be used for another handler.
 func (s *Session) Restore(ctx context.Context, conn *pgx.Conn) {
-	statements := s.setUp
-	if s.shared {
-		s.closing = s.spare.mayClose(ctx)
-		listed := `SELECT pg_catalog.set_config(name, NULL, false) FROM ` + changedSQL // in place of RESET ALL
-		statements = slices.Concat([]statement{{sql: strings.Join(append(slices.Clone(resetSQL[1:]), listed), "; ")}}, s.lent, []statement{{sql: `COMMIT`}})
-	}
-	if s.closing || repeat(ctx, conn.PgConn(), statements) != nil {
+	if s.shared || repeat(ctx, conn.PgConn(), s.setUp) != nil {
+		endPooledSession(conn)
 		_ = conn.Close(ctx) // the pool opens another connection, and reports any lasting error
 	}
 }
 
-// endPooledSession is called before the pool closes conn. If the session may have lost settings of the pooler, it begins a
-// transaction, so that the pooler discards the session instead of passing it on.
+// endPooledSession is called before conn is closed. Behind a pooler in session mode, it begins a transaction, so that PgBouncer
+// ends the session instead of passing it on. In transaction mode, ResetSQL has already done that.
 func endPooledSession(conn *pgx.Conn) {
 	s, _ := conn.PgConn().CustomData()[sessionKey].(*Session)
-	if s != nil && s.closing {
-		s.spare.closing.Add(-1)
-	}
-	if s != nil && s.pooled && !conn.IsClosed() {
+	if s != nil && s.pooled && !s.shared && !conn.IsClosed() {
 		ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 		defer cancel()
 		_ = conn.PgConn().Exec(ctx, `BEGIN`).Close() // the connection is about to be closed anyway
