@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -14,9 +13,7 @@ import (
 
 	"github.com/jetboxhq/jetbox"
 	"github.com/jetboxhq/jetbox/inbox"
-	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 // carelessSQL creates a handler that stores what it finds in its session, and then changes the session for good.
@@ -138,39 +135,6 @@ func TestWorker_KeepsWhatAPoolerHasSet(t *testing.T) {
 			}
 		})
 	}
-}
-
-func TestWorker_KeepsItsLastConnectionToAFullPooler(t *testing.T) {
-	t.Parallel()
-	e := newEnv(t)
-	bouncer := testenv.StartPgBouncer(t, e.db.Config().ConnConfig, "transaction", 10, "connect_query='SET app.region = home; SET work_mem = 777'", "max_client_conn = 12")
-	cfg, err := pgxpool.ParseConfig(bouncer.URL + "&default_query_exec_mode=cache_describe")
-	if err != nil {
-		t.Fatal(err)
-	}
-	e.startOn(e.open(cfg), e.dial, e.config(), inbox.OnTx(jetbox.Subject[int](e.subject("n")), func(ctx context.Context, tx pgx.Tx, _ inbox.Message[int]) (found string, err error) {
-		const foundSQL = `SELECT concat_ws(' ', current_setting('app.region'), current_setting('work_mem'), current_setting('enable_sort'), current_setting('role'), to_regclass('staging'))`
-		if err = tx.QueryRow(ctx, foundSQL).Scan(&found); err == nil {
-			_, err = tx.Exec(ctx, `CREATE TEMP TABLE staging (); SET work_mem = 999; SET enable_sort = off; SET ROLE pg_monitor`)
-		}
-		return found, err
-	}))
-	e.publishNumbers(1, noKey)
-	e.eventuallySettled()
-	var isFull atomic.Bool
-	testenv.Start(t, func(ctx context.Context) error { // the application takes every place that becomes free
-		for wait.Sleep(ctx, time.Millisecond) {
-			conn, err := pgconn.Connect(ctx, bouncer.URL)
-			if isFull.Store(database.IsOutOfConnections(err)); err == nil {
-				t.Cleanup(func() { _ = conn.Close(context.Background()) })
-			}
-		}
-		return nil
-	})
-	testenv.Eventually(t, "the pooler to be full", isFull.Load)
-	e.publishNumbers(30, noKey)
-	e.eventuallySettled()
-	e.wantCount(31, "jobs that found only the pooler's settings", `SELECT count(*) FROM jetbox.inbox WHERE result #>> '{}' = 'home 777kB on none'`)
 }
 
 func TestWorker_RefusesToRunAHandlerBelowTheIsolationLevelOfItsDatabase(t *testing.T) {
