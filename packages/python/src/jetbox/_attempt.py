@@ -7,7 +7,7 @@ import json
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, nullcontext, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
@@ -27,16 +27,18 @@ Send = Callable[[str], None]
 
 STARTED = '{"type":"started",'  # the prefix of the line that reports the start of a job
 
-_BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
 _NAME_JOB = "set_config('jetbox.message', %s::text, true)"  # jetbox.cancel does not cancel the job with this ID
 # A change to a session's setting is undone by a rollback, so the setting later shows whether a handler has committed.
-_START = f"""SELECT concat_ws(' ', set_config('jetbox.committed', pg_current_xact_id()::text, false),
-pg_backend_pid() || '/' || pg_current_xact_id()::xid, current_setting('role')) FROM {_NAME_JOB}"""
+_START = f"""SELECT concat_ws(' ', set_config('jetbox.committed', pg_current_xact_id()::text, false), pg_backend_pid(),
+{_NAME_JOB}, current_setting('role'))"""
+_BEGIN_AND_START = f"BEGIN ISOLATION LEVEL READ COMMITTED; {_START}"
 _COMMITTED = "SELECT current_setting('jetbox.committed', true)"
 # This is a separate statement, because the handler's role may not be allowed to use the schema jetbox.
 _RESTORE = "SELECT set_config('role', %s::text, true)"
 _CHECK = "jetbox.check_transaction(%s::text::xid8)"
 _ANSWER = f"SELECT jetbox.finish_job(%s::text::uuid, %s::text, {{result}})::text WHERE {_CHECK}"
+# _RESTORE and _ANSWER with literals. Postgres plans a script for each job, so it has no needless query or cast.
+_FINISH = "SET LOCAL role = %s; SELECT jetbox.finish_job(%s, %s, {result}) WHERE jetbox.check_transaction(%s)"
 
 
 @dataclass(frozen=True)
@@ -184,14 +186,17 @@ class Attempt:
             scripted = None if self.in_test else self._adapter._scripted_transaction()
             tx = await enter(stack, self._nested or scripted or transaction(db))
             sql = SQL(db, self._adapter._underlying(tx), self.definition.is_async)
-            script = replace(sql, scripted=True) if scripted else None
-            [start] = await (script(f"{_BEGIN}; {_START}", self.job.id) if script else sql(_START, self.job.id))
-            self._xid, self._session, role = start.split(" ", 2)
+            if scripted:
+                [start] = await SQL(db, sql.tx, sql.asynchronous, self._adapter._script)(_BEGIN_AND_START, self.job.id)
+            else:
+                [start] = await sql(_START, self.job.id)
+            xid, pid, _, role = start.split(" ", 3)
+            self._xid, self._session = xid, f"{pid}/{int(xid) % 2**32}"  # pg_stat_activity omits the epoch
             if not self.in_test:
                 self._adapter._on_commit(tx, self._note_commit)
             try:
                 await self._call_in(tx, sql, role)
-                await (self._resume(sql, role) if self.in_test else self._answer(sql, script, role))
+                await (self._resume(sql, role) if self.in_test else self._answer(sql, role, bool(scripted)))
                 if self.in_test:  # the test's transaction continues
                     await sql(f"SELECT {_NAME_JOB}", "")
                 return
@@ -249,17 +254,18 @@ class Attempt:
         await sql(_RESTORE, role, role=None)
         await sql(f"SELECT {_CHECK}::text", self._xid)
 
-    async def _answer(self, sql: SQL, script: SQL | None, role: str) -> None:
+    async def _answer(self, sql: SQL, role: str, scripted: bool) -> None:
         """Restore the role, and store the result."""
-        result = "jetbox.declined(%s::text::json)" if isinstance(self.result, Declined) else "%s::text::json"
-        answer, params = _ANSWER.format(result=result), (self.job.id, self.definition.subject, self.encoded, self._xid)
+        result = "jetbox.declined({})" if isinstance(self.result, Declined) else "{}"
+        params = (self.job.id, self.definition.subject, self.encoded, self._xid)
         try:
             # A result may contain sensitive data, so inline it only if the driver would inline it anyway.
-            if script and (self.encoded == "null" or self._adapter._inlines_parameters()):
-                await script(f"{_RESTORE}; {answer}", role, *params)
+            if scripted and (self.encoded == "null" or self._adapter._inlines_parameters()):
+                script = SQL(sql.db, sql.tx, sql.asynchronous, self._adapter._last_script)
+                await script(_FINISH.format(result=result.format("%s::json")), role, *params)
             else:
                 await sql(_RESTORE, role, role=None)
-                await sql(answer, *params)
+                await sql(_ANSWER.format(result=result.format("%s::text::json")), *params)
         except Exception as error:
             if sqlstate(error) == "JB002":
                 raise AlreadyEnded("the job has already ended") from None

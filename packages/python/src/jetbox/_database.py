@@ -29,6 +29,16 @@ _CONSTRAINT = re.compile(r' \(constraint "\w+"\).*', re.DOTALL)
 _LONG_WAIT = 3  # seconds
 
 
+class CommitFailed(Exception):
+    """Carries the error of a script's COMMIT to the end of its transaction block, which raises that error.
+
+    On the way there, the error of a deferred constraint could be mistaken for one of jetbox's own statements.
+    """
+
+    def __init__(self, error: Exception) -> None:
+        self.error = error
+
+
 class Database(Protocol[Tx]):
     """An adapter for a synchronous driver."""
 
@@ -94,6 +104,10 @@ class Adapter:
     async def _script(self, tx: Any, sql: str, params: Params) -> list[str]:
         """Like query, but sql may contain several statements, and params are inlined as literals."""
         raise NotImplementedError
+
+    async def _last_script(self, tx: Any, sql: str, params: Params) -> list[str]:
+        """Like _script, for the transaction's last statements. The adapter may send COMMIT together with them."""
+        return await self._script(tx, sql, params)
 
     def _inlines_parameters(self) -> bool:
         """Report whether the driver inlines the parameters of every statement into the SQL text."""
@@ -197,7 +211,7 @@ class SQL:
     db: Any
     tx: Any
     asynchronous: bool
-    scripted: bool = False  # whether to use Adapter._script
+    script: Callable[[Any, str, Params], Awaitable[list[str]]] | None = None  # such as Adapter._script
 
     async def __call__(self, sql: str, *params: str | None, role: str | None = "jetbox_producer") -> list[str]:
         """Run a statement that needs the privileges of role."""
@@ -206,8 +220,8 @@ class SQL:
         if not self.asynchronous and not hasattr(self.db, "query"):
             raise JetboxError("the database adapter is asynchronous: await methods such as aenqueue, not enqueue")
         try:
-            if self.scripted:
-                return await adapter(self.db)._script(self.tx, sql, params)
+            if self.script:
+                return await self.script(self.tx, sql, params)
             if self.asynchronous:
                 return list(await self.db.aquery(self.tx, sql, list(params)))
             return list(self.db.query(self.tx, sql, list(params)))

@@ -2,9 +2,11 @@
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager, nullcontext
+from functools import cache
 from typing import Any
 
 from django.db import close_old_connections, connections, transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
 from .._connection import connection_string
@@ -13,6 +15,7 @@ from .._database import (
     ABORTED,
     UNFINISHED,
     Adapter,
+    CommitFailed,
     Params,
     has_label,
     label_session,
@@ -71,31 +74,40 @@ class DjangoDatabase(Adapter):
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
-        with self._atomic():
+        with fresh_connections(), self._atomic(connections[self.alias]):
             with connections[self.alias].cursor() as cursor:
                 cursor.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
             yield
 
     @contextmanager
-    def _atomic(self) -> Iterator[None]:
-        """The only place that opens a task's transaction, and lets Django reuse the connection afterwards."""
-        wrapper, raw = connections[self.alias], None
-        with fresh_connections():
-            depth = len(wrapper.atomic_blocks)
-            try:
-                with transaction.atomic(self.alias):  # BEGIN is not sent until the first statement
+    def _atomic(self, wrapper: Any) -> Iterator[None]:
+        """The only place that opens a task's transaction, and lets Django reuse the connection afterwards.
+
+        The caller must be inside fresh_connections, as every task is.
+        """
+        depth, raw, failed = len(wrapper.atomic_blocks), None, True
+        try:
+            with transaction.atomic(self.alias):  # BEGIN is not sent until the first statement
+                try:
                     yield
-                    if wrapper.connection.info.transaction_status == _IN_ERROR:  # COMMIT would silently roll back
-                        raise JetboxError(ABORTED)
+                except CommitFailed as commit:
                     raw = wrapper.connection
-            except Exception as error:
-                if raw and raw.closed:
-                    mark_outcome_unknown(error)
-                raise
-            finally:
-                if len(wrapper.atomic_blocks) > depth:  # Django would not reconnect until that block has ended
-                    _disconnect(wrapper)
-                    del connections[self.alias]
+                    with wrapper.wrap_database_errors:
+                        raise commit.error from None
+                if wrapper.connection.info.transaction_status == _IN_ERROR:  # COMMIT would silently roll back
+                    raise JetboxError(ABORTED)
+                raw = wrapper.connection
+            failed = False
+        except Exception as error:
+            if raw and raw.closed:
+                mark_outcome_unknown(error)
+            raise
+        finally:
+            if len(wrapper.atomic_blocks) > depth:  # Django would not reconnect until that block has ended
+                _disconnect(wrapper)
+                del connections[self.alias]
+            if failed:  # the receivers of task_finished need a connection that works
+                close_old_connections()
 
     @contextmanager
     def _lent(self, tx: None) -> Iterator[None]:
@@ -115,15 +127,15 @@ class DjangoDatabase(Adapter):
         transaction.on_commit(callback, self.alias)
 
     def _scripted_transaction(self) -> Scope | None:
-        return self._atomic() if connections[self.alias].Database.__name__ == "psycopg" else None
+        wrapper = connections[self.alias]
+        return self._atomic(wrapper) if wrapper.Database.__name__ == "psycopg" else None
 
     async def _script(self, tx: None, sql: str, params: Params) -> list[str]:
-        from .._scripts import script  # needs psycopg 3, but the application may use psycopg2
+        return _run_script(connections[self.alias], sql, params, is_last=False)
 
-        wrapper = connections[self.alias]
-        wrapper.validate_no_broken_transaction()
-        with wrapper.wrap_database_errors, wrapper.connection.lock:
-            return list(wrapper.connection.wait(script(wrapper.connection, sql, params)))
+    async def _last_script(self, tx: None, sql: str, params: Params) -> list[str]:
+        """Django's own commit then finds nothing to send, but still runs the on_commit callbacks."""
+        return _run_script(connections[self.alias], sql, params, is_last=True)
 
     def _inlines_parameters(self) -> bool:
         options = connections[self.alias].settings_dict["OPTIONS"]
@@ -160,6 +172,33 @@ class DjangoDatabase(Adapter):
             _disconnect(wrapper)  # Django does not reconnect until the task has left its atomic block
 
         return discard
+
+
+def _only_commits(wrapper: Any) -> bool:
+    """Report whether leaving the current atomic block would send COMMIT, with nothing before it or in its place."""
+    kind, base = type(wrapper), vars(BaseDatabaseWrapper)
+    is_outermost = wrapper.commit_on_exit and not wrapper.savepoint_ids and not wrapper.connection._num_transactions
+    return bool(is_outermost and kind.commit is base["commit"] and kind._commit is base["_commit"])
+
+
+@cache
+def _load_script() -> Callable[..., Any]:
+    from .._scripts import script  # needs psycopg 3, but the application may use psycopg2
+
+    return script
+
+
+def _run_script(wrapper: Any, sql: str, params: Params, *, is_last: bool) -> list[str]:
+    wrapper.validate_no_broken_transaction()
+    raw = wrapper.connection
+    commit = is_last and not raw.closed and _only_commits(wrapper)
+    with wrapper.wrap_database_errors, raw.lock:
+        try:
+            return list(raw.wait(_load_script()(raw, sql, params, commit=commit)))
+        except wrapper.Database.Error as error:
+            if commit and raw.closed:
+                raise CommitFailed(error) from None
+            raise
 
 
 def _disconnect(wrapper: Any) -> None:
