@@ -7,8 +7,11 @@ import { CommitUnknown, JetboxError } from './outcomes.js'
 /** A transaction's ID, and the session that runs it. */
 export type Identity = { xid: string; session: string }
 
-/** Returns an expression that identifies a session. Process IDs alone repeat after a restart or a failover. */
-export const sessionSQL = (pid: string): string => `${pid} || '/' || extract(epoch FROM pg_postmaster_start_time())`
+/**
+ * Returns an expression that identifies a session. Process IDs alone repeat after a restart or a failover.
+ * Postgres plans `concat` faster than `||`, which is a SQL function for operands other than text.
+ */
+export const sessionSQL = (pid: string): string => `concat(${pid}, '/', extract(epoch FROM pg_postmaster_start_time()))`
 
 const statusSQL = `SELECT pg_xact_status($1::text::xid8) AS status,
   (EXISTS (SELECT FROM pg_stat_activity WHERE ${sessionSQL('pid')} = $2::text))::text AS connected`

@@ -1,5 +1,6 @@
 import { spawn } from 'node:child_process'
 import type { Readable } from 'node:stream'
+import { setImmediate } from 'node:timers'
 import type { Logger } from './logger.js'
 import { JetboxError } from './outcomes.js'
 import { resolve as resolveModule } from './resolve.cjs'
@@ -29,6 +30,8 @@ export interface Daemon {
   /** Resolves when the process has exited, and rejects if it has failed. */
   exited: Promise<void>
   send(line: string): void
+  /** Like `send`, but the line shares its write with the others of this turn of the event loop. A crash may lose it. */
+  sendSoon(line: string): void
 }
 
 /** Starts the binary, and passes its log to logger and each line of its output to receive. */
@@ -51,7 +54,22 @@ export function start(args: string[], env: NodeJS.ProcessEnv, logger: Logger, re
       else reject(new JetboxError(reason))
     })
   })
-  return { exited, send: line => child.stdin.write(`${line}\n`) }
+  let unsent = ''
+  function flush(): void {
+    if (unsent) child.stdin.write(unsent)
+    unsent = ''
+  }
+  return {
+    exited,
+    send(line) {
+      unsent += `${line}\n`
+      flush()
+    },
+    sendSoon(line) {
+      if (!unsent) setImmediate(flush)
+      unsent += `${line}\n`
+    },
+  }
 }
 
 /** Unlike node:readline, this does not split at U+2028, and drops the unfinished line of a process that was killed. */

@@ -44,6 +44,13 @@ const answerSQL = (declined: boolean): string =>
   `SELECT jetbox.finish_job($1::text::uuid, $2::text, ${declined ? 'jetbox.declined' : ''}($3::text::json))::text AS finished,
   set_config('${mayCommit}', 'yes', true) AS ready
   WHERE jetbox.check_transaction($4::text::xid8)`
+/**
+ * Like roleSQL and answerSQL, for a job without a result. Postgres plans this for each job, so it has no needless query or cast.
+ * It does not set `mayCommit`, which only drivers without `Finish` read.
+ */
+const finishSQL = (declined: boolean): string =>
+  `SET LOCAL role = $1; SELECT jetbox.finish_job($2, $3, ${declined ? 'jetbox.declined' : ''}('null'::json))
+  WHERE jetbox.check_transaction($4)`
 const [alreadyEnded, otherTransaction, lockNotAvailable] = ['JB002', 'JB006', '55P03']
 
 const inline = (sql: string, params: string[]): string =>
@@ -120,17 +127,17 @@ export class JobTransaction<Tx> {
     this.guard = guard
     const outcome = await this.handle(tx, start)
     guard?.keepLaterStatements()
-    const [sql, params] = [answerSQL(outcome.declined), [id, subject, outcome.json, start.xid]]
     // A result may contain sensitive data, so it must not be inlined in the SQL text.
     if (finish && outcome.json === 'null') {
-      const script = `${inline(roleSQL, [start.role])}; ${inline(sql, params)}`
+      const script = inline(finishSQL(outcome.declined), [start.role, id, subject, start.xid])
       await query({ query: () => finish(script).then(() => []) }, tx, script).catch(error => {
         if (driver.pipelined) this.intact = sqlState(error) !== failedTransaction // the COMMIT may have been jetbox's own
         explain(error)
       })
     } else {
       await driver.query(tx, roleSQL, [start.role]).catch(explain)
-      await query<unknown>(driver, tx, sql, params).catch(explain)
+      const params = [id, subject, outcome.json, start.xid]
+      await query<unknown>(driver, tx, answerSQL(outcome.declined), params).catch(explain)
     }
     this.intact = true
     return { result: outcome, identity: start }

@@ -99,7 +99,10 @@ export class Worker<Tx> {
       const transaction =
         job?.transactional && new JobTransaction<Tx>({ driver, source, id, subject, signal, handler, warn })
       const { declined, json } = await (transaction ? transaction.run() : handler())
-      this.daemon.send(`{"type":"${declined ? 'declined' : 'done'}","call":${call},"result":${json}}`)
+      const reply = `{"type":"${declined ? 'declined' : 'done'}","call":${call},"result":${json}}`
+      // A transactional job has committed its answer, so it does not run again if its reply is lost.
+      if (transaction) this.daemon.sendSoon(reply)
+      else this.daemon.send(reply)
     } catch (error) {
       if (started) {
         this.send({ call, ...failure(error) })
