@@ -95,6 +95,10 @@ type Hello struct {
 
 // OpenPipe reads the parent's first line.
 func OpenPipe(in io.Reader, out io.Writer) (*Pipe, Hello, error) {
+	in, err := polled(in, out)
+	if err != nil {
+		return nil, Hello{}, fmt.Errorf("--stdio: prepare standard input: %w", err)
+	}
 	p := &Pipe{in: bufio.NewReader(in), out: json.NewEncoder(out), calls: map[int64]*pipeCall{}}
 	p.out.SetEscapeHTML(false)
 	var hello Hello

@@ -1,0 +1,6 @@
+package handlers
+
+import "io"
+
+// polled returns in itself, because Windows cannot change the mode of an inherited pipe.
+func polled(in io.Reader, _ io.Writer) (io.Reader, error) { return in, nil }
