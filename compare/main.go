@@ -39,6 +39,7 @@ type comparison struct {
 	backlog  int   // the number of jobs in the throughput measurement
 	rates    []int // the jobs per second at which latency and cost are measured
 	duration time.Duration
+	start    bool // measure how long the first job takes, and nothing else
 }
 
 func (c *comparison) setRates(list string) error {
@@ -61,7 +62,7 @@ func main() {
 	flag.Func("rate", "jobs per second at which to measure latency and cost, separated by commas (default 5,50,500)", calls.setRates)
 	flag.DurationVar(&calls.duration, "duration", 5*time.Second, "how long to measure at each rate")
 	aged := flag.Bool("aged", false, "measure only throughput, and add an inbox with a year of partitions")
-	only := flag.String("only", "", "run only the comparisons whose title contains this text, such as transactions or rules")
+	only := flag.String("only", "", "run only the comparisons whose title contains this text, such as transactions, rules or start")
 	flag.Parse()
 	if *rounds < 1 || calls.backlog < 0 || int(calls.duration.Seconds()*float64(slices.Min(calls.rates))) < 1 {
 		log.Fatal("-rounds must be positive, -backlog must not be negative, and -duration must be long enough for one job at each -rate")
@@ -72,6 +73,8 @@ func main() {
 		title: "rules", systems: jetboxRules, workers: transactions, backlog: calls.backlog / 5,
 	}, {
 		title: "rules, one key", systems: []system{underRule("ordered", 1, orderedSQL)}, workers: transactions, backlog: calls.backlog / 40,
+	}, {
+		title: "start", systems: []system{riverTransactions, jetboxTransactions}, workers: transactions, start: true,
 	}}
 	if *aged {
 		comparisons[0].systems, comparisons[0].rates = append(calls.systems, afterAYear(jetboxCalls)), nil
@@ -130,6 +133,12 @@ type row struct {
 }
 
 func rows(c comparison) (all []row) {
+	if c.start {
+		return []row{
+			{"until the first job is complete", "%.0f ms", func(r result) float64 { return 1000 * r.Start.Seconds() }},
+			{"  including the migrations", "%.0f ms", func(r result) float64 { return 1000 * (r.Setup + r.Start).Seconds() }},
+		}
+	}
 	if c.backlog > 0 {
 		all = []row{{fmt.Sprintf("jobs per second, %d workers", c.workers), "%.0f", func(r result) float64 { return r.Throughput }}}
 	}

@@ -22,6 +22,8 @@ import (
 type result struct {
 	Throughput float64        // jobs per second
 	Steady     []steadyResult // one for each rate
+	Setup      time.Duration  // how long it takes to migrate a new database and to insert a job
+	Start      time.Duration  // from starting the system until that job is complete
 }
 
 // steadyResult holds the latency and the cost per job at a constant rate.
@@ -46,6 +48,13 @@ func readCost(ctx context.Context, db *pgxpool.Pool) (c cost, err error) {
 }
 
 func measure(ctx context.Context, server *pgxpool.Config, s system, c comparison) (r result, err error) {
+	if c.start {
+		err = withDatabase(ctx, server, s, func(t *trial) (err error) {
+			r.Setup, r.Start, err = t.firstJob(ctx, s, c.workers)
+			return err
+		})
+		return r, err
+	}
 	if c.backlog > 0 {
 		err = withTrial(ctx, server, s, c.workers, func(ctx context.Context, t *trial) (err error) {
 			r.Throughput, err = t.throughput(ctx, c.backlog)
@@ -81,8 +90,8 @@ type trial struct {
 
 const warmUp = 500 // the number of jobs that run before a measurement, to open connections and prepare statements
 
-// withTrial starts s in a new database, warms it up, and calls do.
-func withTrial(ctx context.Context, server *pgxpool.Config, s system, workers int, do func(context.Context, *trial) error) (err error) {
+// withDatabase calls do with a trial that has a new database, but no queue yet.
+func withDatabase(ctx context.Context, server *pgxpool.Config, s system, do func(*trial) error) (err error) {
 	database, err := tempdb.Create(ctx, server, "", "compare")
 	if err != nil {
 		return err
@@ -98,23 +107,69 @@ func withTrial(ctx context.Context, server *pgxpool.Config, s system, workers in
 	if _, err := t.db.Exec(ctx, `CREATE TABLE effect (sent bigint)`); err != nil {
 		return err
 	}
-	if t.queue, err = s.open(ctx, t.db, workers, t.started); err != nil {
-		return err
-	}
+	return do(t)
+}
+
+// withTrial starts s in a new database, warms it up, and calls do.
+func withTrial(ctx context.Context, server *pgxpool.Config, s system, workers int, do func(context.Context, *trial) error) error {
+	return withDatabase(ctx, server, s, func(t *trial) (err error) {
+		if t.queue, err = s.open(ctx, t.db, workers, t.started); err != nil {
+			return err
+		}
+		return t.whileRunning(ctx, func(ctx context.Context) error {
+			if err := errors.Join(t.produce(ctx, 1000, warmUp), t.await(ctx, warmUp)); err != nil {
+				return err
+			}
+			if _, err := t.db.Exec(ctx, s.setupSQL); err != nil {
+				return err
+			}
+			return do(ctx, t)
+		})
+	})
+}
+
+// whileRunning starts the queue, calls do, and stops the queue.
+func (t *trial) whileRunning(ctx context.Context, do func(context.Context) error) error {
 	ctx, stop := context.WithCancel(ctx)
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return t.run(ctx) })
 	g.Go(func() error {
 		defer stop()
-		if err := errors.Join(t.produce(ctx, 1000, warmUp), t.await(ctx, warmUp)); err != nil {
-			return err
-		}
-		if _, err := t.db.Exec(ctx, s.setupSQL); err != nil {
-			return err
-		}
-		return do(ctx, t)
+		return do(ctx)
 	})
 	return g.Wait()
+}
+
+// firstJob returns how long it takes to migrate the database and insert a job, and how long s then takes to start and complete that job.
+func (t *trial) firstJob(ctx context.Context, s system, workers int) (setup, start time.Duration, err error) {
+	if _, err := t.db.Exec(ctx, `DROP SCHEMA jetbox CASCADE`); err != nil { // tempdb has installed it
+		return 0, 0, err
+	}
+	began := time.Now()
+	if t.queue, err = s.open(ctx, t.db, workers, t.started); err != nil {
+		return 0, 0, err
+	}
+	if err := t.insert(ctx, newJob()); err != nil {
+		return 0, 0, err
+	}
+	setup = time.Since(began)
+	err = t.whileRunning(ctx, func(ctx context.Context) error {
+		var done int
+		for done == 0 && wait.Sleep(ctx, time.Millisecond) {
+			t.mu.Lock()
+			started := len(t.latencies) > 0
+			t.mu.Unlock()
+			if !started {
+				continue
+			}
+			if err := t.db.QueryRow(ctx, t.doneSQL).Scan(&done); err != nil {
+				return err
+			}
+		}
+		start = time.Since(began) - setup
+		return ctx.Err()
+	})
+	return setup, start, err
 }
 
 func (t *trial) started(j job) {
