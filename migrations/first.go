@@ -106,7 +106,7 @@ func carryFirst(ctx context.Context, tx pgx.Tx) (int, error) {
 	if err := run(ctx, tx, steps...); err != nil {
 		return 0, err
 	}
-	n, err := redefine(ctx, tx)
+	n, err := redefine(ctx, tx, lockFor)
 	if err == nil {
 		err = run(ctx, tx, `DROP TABLE jetbox_first.relay_batch, jetbox_first.relay_lease; DROP SCHEMA jetbox_first`)
 	}

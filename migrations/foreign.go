@@ -18,12 +18,20 @@ import (
 // The default search_path is "$user", public, so a role named jetbox has the schema jetbox first in its path. Objects
 // that its application creates without a schema name would end up among jetbox's own tables.
 
-var made = regexp.MustCompile(`(?m)^\s*CREATE (?:OR REPLACE )?(TABLE|VIEW|SEQUENCE|TYPE|DOMAIN|FUNCTION) jetbox\.([a-z0-9_]+)(\([^)]*)?`)
+var made = regexp.MustCompile(`^CREATE (?:OR REPLACE )?(TABLE|VIEW|SEQUENCE|TYPE|DOMAIN|FUNCTION) jetbox\.([a-z0-9_]+)(\([^)]*)?`)
 
 // ours returns how many objects of each name the migration files create, as a JSON object. Overloaded functions share a name.
 func ours() string {
 	count, seen := map[string]int{"relation migration": 1, "function schema_state": 1}, map[string]bool{}
-	for _, m := range made.FindAllStringSubmatch(allSQL(), -1) {
+	for rest := allSQL(); rest != ""; _, rest, _ = strings.Cut(rest, "\n") {
+		statement := strings.TrimLeft(rest, " \t")
+		if !strings.HasPrefix(statement, "CREATE ") { // much faster than searching with the regular expression
+			continue
+		}
+		m := made.FindStringSubmatch(statement)
+		if m == nil {
+			continue
+		}
 		if m[1] == "FUNCTION" && seen[m[0]] { // the function has a second definition for another version of Postgres
 			continue
 		}

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/jackc/pgx/v5"
 
@@ -37,8 +38,9 @@ func readState(ctx context.Context, db database.DB) (s state, err error) {
 	return s, err
 }
 
-// definitions returns the files under functions/ in the order in which they are applied, and their checksums.
-func definitions() (names []string, sums map[string]string) {
+// definitions returns the files under functions/ in the order in which they are applied, and their checksums. Callers must not
+// modify the results.
+var definitions = sync.OnceValues(func() (names []string, sums map[string]string) {
 	names = must(fs.Glob(files, "functions/*.sql"))
 	names = append(slices.DeleteFunc(names, func(name string) bool { return name == privilegesFile }), privilegesFile)
 	sums = make(map[string]string, len(names))
@@ -46,17 +48,23 @@ func definitions() (names []string, sums map[string]string) {
 		sums[name] = fmt.Sprintf("%x", sha256.Sum256([]byte(text(name))))[:16]
 	}
 	return names, sums
-}
+})
 
 func text(name string) string { return string(must(files.ReadFile(name))) }
 
 // allSQL returns the SQL of all files, in the order in which they are applied.
-func allSQL() (sql string) {
+func allSQL() string {
 	functions, _ := definitions()
-	for _, name := range append(must(fs.Glob(files, "*.sql")), functions...) {
-		sql += text(name)
+	return texts(append(must(fs.Glob(files, "*.sql")), functions...))
+}
+
+// texts concatenates files.
+func texts(names []string) string {
+	var all strings.Builder
+	for _, name := range names {
+		all.Write(must(files.ReadFile(name)))
 	}
-	return sql
+	return all.String()
 }
 
 // lacking returns the files that a database in state s has not, or has otherwise, in their order. A newer
@@ -76,10 +84,10 @@ const saveStateSQL = `
 CREATE OR REPLACE FUNCTION jetbox.schema_state() RETURNS json LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $state$ SELECT '%s'::json $state$`
 
 // define replaces the functions, views, triggers and defaults whose file has changed, all at once. It returns
-// the number of files.
-func define(ctx context.Context, conn *pgx.Conn) (n int, err error) {
+// the number of files. lock returns the statement that precedes the given SQL.
+func define(ctx context.Context, conn *pgx.Conn, lock func(sql string) string) (n int, err error) {
 	err = pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
-		if n, err = redefine(ctx, tx); err != nil {
+		if n, err = redefine(ctx, tx, lock); err != nil {
 			return err
 		}
 		if err := grantRoles(ctx, tx); err != nil {
@@ -87,10 +95,13 @@ func define(ctx context.Context, conn *pgx.Conn) (n int, err error) {
 		}
 		return run(ctx, tx, database.RenewInboxSQL)
 	})
-	return n, err
+	if err != nil {
+		return 0, err
+	}
+	return n, setPath(ctx, conn)
 }
 
-func redefine(ctx context.Context, tx pgx.Tx) (int, error) {
+func redefine(ctx context.Context, tx pgx.Tx, lock func(sql string) string) (int, error) {
 	have, err := readState(ctx, tx)
 	if err != nil {
 		return 0, fmt.Errorf("read the schema's state: %w", err)
@@ -106,11 +117,7 @@ func redefine(ctx context.Context, tx pgx.Tx) (int, error) {
 	if !slices.Contains(list, privilegesFile) { // a function that is created again has lost its privileges
 		list = append(list, privilegesFile)
 	}
-	all := ""
-	for _, name := range list {
-		all += text(name)
-	}
-	if err := run(ctx, tx, lockFor(all), saveState()); err != nil {
+	if err := run(ctx, tx, lock(texts(list)), saveState()); err != nil {
 		return 0, err
 	}
 	for _, name := range list {

@@ -56,8 +56,11 @@ BEGIN
 			budget := CASE WHEN budget < '500 ms' THEN 2 * budget ELSE '40 ms' END;
 		END;
 	END LOOP;
-	SET LOCAL lock_timeout = '10ms'; -- for any other lock; the whole step is then retried
+	` + impatientSQL + ` -- for any other lock; the whole step is then retried
 END`
+
+// impatientSQL makes a transaction fail instead of waiting for a lock.
+const impatientSQL = `SET LOCAL lock_timeout = '10ms';`
 
 // lockingStatement matches the start of a statement that locks existing relations. The first group captures the names of relations that
 // it locks exclusively, and the second captures the name of a table that can still be read. Statements must begin in the first column,

@@ -17,6 +17,7 @@ import (
 	"io/fs"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/pressly/goose/v3"
@@ -57,10 +58,13 @@ func up(ctx context.Context, db *pgx.ConnConfig) (int, error) {
 		if err := becomeOwner(ctx, conn); err != nil {
 			return 0, err
 		}
-		if n, err = carryOver(ctx, conn); n == 0 && err == nil {
-			have, ownerOnly, err = prepare(ctx, conn)
+		if n, err = carryOver(ctx, conn); n > 0 || err != nil {
+			return n, err
 		}
-		return n, err
+		if have, ownerOnly, err = prepare(ctx, conn); have > 0 || err != nil {
+			return 0, err
+		}
+		return install(ctx, conn, ownerOnly)
 	})
 	if n > 0 || err != nil || have > Latest() {
 		return n, err
@@ -72,11 +76,26 @@ func up(ctx context.Context, db *pgx.ConnConfig) (int, error) {
 		if err := becomeOwner(ctx, conn); err != nil {
 			return 0, err
 		}
-		if n, err = define(ctx, conn); err != nil {
-			return 0, err
-		}
-		return n, setPath(ctx, conn)
+		return define(ctx, conn, lockFor)
 	})
+	return n + defined, err
+}
+
+// install applies all files to an empty schema, and returns how many it has applied. Nothing uses the tables yet, so it takes no locks in
+// advance. If it has to wait for a lock after all, it fails, and the next attempt continues as an upgrade.
+//
+// Each numbered file has its own transaction, because a few installations that held all their locks at once would fill Postgres's lock
+// table. These transactions commit asynchronously: the commit of the functions makes them durable too.
+func install(ctx context.Context, conn *pgx.Conn, ownerOnly bool) (n int, err error) {
+	for _, m := range numbered(0) {
+		script := fmt.Sprintf("SET LOCAL synchronous_commit = off; %s%s\n;INSERT INTO jetbox.migration (version_id, is_applied) VALUES (%d, true)",
+			impatientSQL, source(m.File, ownerOnly), m.Version)
+		if err := conn.PgConn().Exec(ctx, script).Close(); err != nil { // the statements of one query share a transaction
+			return n, fmt.Errorf("%s: %w", m.File, err)
+		}
+		n++
+	}
+	defined, err := define(ctx, conn, func(string) string { return impatientSQL })
 	return n + defined, err
 }
 
@@ -145,10 +164,12 @@ func must[T any](v T, err error) T {
 }
 
 // Latest is the version this binary needs.
-func Latest() int64 {
+func Latest() int64 { return latest() }
+
+var latest = sync.OnceValue(func() int64 {
 	all := numbered(0)
 	return all[len(all)-1].Version
-}
+})
 
 const versionSQL = `SELECT coalesce(max(version_id), 0) FROM jetbox.migration WHERE is_applied`
 
