@@ -135,8 +135,10 @@ type row struct {
 func rows(c comparison) (all []row) {
 	if c.start {
 		return []row{
-			{"until the first job is complete", "%.0f ms", func(r result) float64 { return 1000 * r.Start.Seconds() }},
-			{"  including the migrations", "%.0f ms", func(r result) float64 { return 1000 * (r.Setup + r.Start).Seconds() }},
+			{"until the first job is complete", "%.0f ms", func(r result) float64 { return 1000 * r.Start.Wall.Seconds() }},
+			{"  CPU time", "%.0f ms", func(r result) float64 { return 1000 * r.Start.CPU.Seconds() }},
+			{"with a new database", "%.0f ms", func(r result) float64 { return 1000 * (r.Setup.Wall + r.Start.Wall).Seconds() }},
+			{"  CPU time", "%.0f ms", func(r result) float64 { return 1000 * (r.Setup.CPU + r.Start.CPU).Seconds() }},
 		}
 	}
 	if c.backlog > 0 {

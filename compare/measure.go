@@ -22,8 +22,8 @@ import (
 type result struct {
 	Throughput float64        // jobs per second
 	Steady     []steadyResult // one for each rate
-	Setup      time.Duration  // how long it takes to migrate a new database and to insert a job
-	Start      time.Duration  // from starting the system until that job is complete
+	Setup      elapsed        // migrating a new database, and inserting a job
+	Start      elapsed        // from starting the system until that job is complete
 }
 
 // steadyResult holds the latency and the cost per job at a constant rate.
@@ -116,7 +116,11 @@ func withTrial(ctx context.Context, server *pgxpool.Config, s system, workers in
 		if t.queue, err = s.open(ctx, t.db, workers, t.started); err != nil {
 			return err
 		}
-		return t.whileRunning(ctx, func(ctx context.Context) error {
+		ctx, stop := context.WithCancel(ctx)
+		g, ctx := errgroup.WithContext(ctx)
+		g.Go(func() error { return t.run(ctx) })
+		g.Go(func() error {
+			defer stop()
 			if err := errors.Join(t.produce(ctx, 1000, warmUp), t.await(ctx, warmUp)); err != nil {
 				return err
 			}
@@ -125,51 +129,67 @@ func withTrial(ctx context.Context, server *pgxpool.Config, s system, workers in
 			}
 			return do(ctx, t)
 		})
+		return g.Wait()
 	})
 }
 
-// whileRunning starts the queue, calls do, and stops the queue.
-func (t *trial) whileRunning(ctx context.Context, do func(context.Context) error) error {
-	ctx, stop := context.WithCancel(ctx)
-	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return t.run(ctx) })
-	g.Go(func() error {
-		defer stop()
-		return do(ctx)
-	})
-	return g.Wait()
-}
-
-// firstJob returns how long it takes to migrate the database and insert a job, and how long s then takes to start and complete that job.
-func (t *trial) firstJob(ctx context.Context, s system, workers int) (setup, start time.Duration, err error) {
+// firstJob measures how long it takes to migrate the database and insert a job, and how long s then takes to start and complete that job.
+func (t *trial) firstJob(ctx context.Context, s system, workers int) (setup, start elapsed, err error) {
 	if _, err := t.db.Exec(ctx, `DROP SCHEMA jetbox CASCADE`); err != nil { // tempdb has installed it
-		return 0, 0, err
+		return setup, start, err
 	}
-	began := time.Now()
-	if t.queue, err = s.open(ctx, t.db, workers, t.started); err != nil {
-		return 0, 0, err
-	}
-	if err := t.insert(ctx, newJob()); err != nil {
-		return 0, 0, err
-	}
-	setup = time.Since(began)
-	err = t.whileRunning(ctx, func(ctx context.Context) error {
-		var done int
-		for done == 0 && wait.Sleep(ctx, time.Millisecond) {
-			t.mu.Lock()
-			started := len(t.latencies) > 0
-			t.mu.Unlock()
-			if !started {
-				continue
-			}
-			if err := t.db.QueryRow(ctx, t.doneSQL).Scan(&done); err != nil {
-				return err
-			}
+	setup, err = t.clock(ctx, func() (err error) {
+		if t.queue, err = s.open(ctx, t.db, workers, t.started); err != nil {
+			return err
 		}
-		start = time.Since(began) - setup
-		return ctx.Err()
+		return t.insert(ctx, newJob())
 	})
-	return setup, start, err
+	if err != nil {
+		return setup, start, err
+	}
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	g, running := errgroup.WithContext(running)
+	start, err = t.clock(ctx, func() error {
+		g.Go(func() error { return t.run(running) })
+		return t.awaitFirst(running)
+	})
+	stop()
+	return setup, start, errors.Join(g.Wait(), err)
+}
+
+// elapsed is the wall-clock time of a step, and its CPU time in this process and in Postgres.
+type elapsed struct{ Wall, CPU time.Duration }
+
+// clock measures do.
+func (t *trial) clock(ctx context.Context, do func() error) (elapsed, error) {
+	before, err := usage.PostgresCPU(ctx, t.db)
+	if err != nil {
+		return elapsed{}, err
+	}
+	began, own := time.Now(), usage.CPU(os.Getpid())
+	if err := do(); err != nil {
+		return elapsed{}, err
+	}
+	wall, own := time.Since(began), usage.CPU(os.Getpid())-own
+	after, err := usage.PostgresCPU(ctx, t.db)
+	return elapsed{wall, own + after - before}, err
+}
+
+// awaitFirst is like await for one job, but it notices the completion within a millisecond.
+func (t *trial) awaitFirst(ctx context.Context) error {
+	for done := 0; done == 0 && wait.Sleep(ctx, time.Millisecond); {
+		t.mu.Lock()
+		started := len(t.latencies) > 0
+		t.mu.Unlock()
+		if !started {
+			continue
+		}
+		if err := t.db.QueryRow(ctx, t.doneSQL).Scan(&done); err != nil {
+			return err
+		}
+	}
+	return ctx.Err()
 }
 
 func (t *trial) started(j job) {
