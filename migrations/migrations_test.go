@@ -61,6 +61,33 @@ func TestUp_TakesTurns(t *testing.T) {
 	}
 }
 
+func TestUp_ContinuesAnInstallationThatFailedPartway(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	ctx, db := t.Context(), testenv.EmptyDatabase(t)
+	conn, err := pgx.ConnectConfig(ctx, db)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = conn.Close(ctx) }()
+	if _, err := conn.Exec(ctx, `CREATE SCHEMA jetbox; CREATE TABLE jetbox.dead_letter ()`); err != nil {
+		t.Fatal(err)
+	}
+	before, err := migrations.Up(ctx, db)
+	if before == 0 || err == nil || !strings.Contains(err.Error(), "the application has an object with this name") {
+		t.Fatalf("Up = %d, %v, want some files and the name that is taken", before, err)
+	}
+	if _, err := conn.Exec(ctx, `DROP TABLE jetbox.dead_letter`); err != nil {
+		t.Fatal(err)
+	}
+	if after, err := migrations.Up(ctx, db); err != nil || before+after != all(t) {
+		t.Fatalf("Up = %d, %v after %d files, want %d together", after, err, before, all(t))
+	}
+	if err := migrations.Check(ctx, conn); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestStatus_ShowsWhatIsApplied(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
