@@ -1,10 +1,12 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -76,7 +78,6 @@ func (l *leader) lead(ctx context.Context) (err error) {
 	if err := l.program.mayLead(ctx, conn); err != nil {
 		return err
 	}
-	l.startup.Do(func() { l.warnOfPublications(ctx, conn) })
 	l.lease = &lease.Lease{Conn: conn, Owner: l.cfg.Owner, TTL: l.cfg.Lease}
 	if err := l.connectNATS(ctx); err != nil {
 		l.m.MeasureLag(ctx, conn, true) // it grows while no relay publishes
@@ -131,7 +132,11 @@ func (l *leader) warnOfPublications(ctx context.Context, conn *pgx.Conn) {
 
 // connectNATS also finds out whether the streams can be made what is declared. It leaves them to the relay that leads.
 func (l *leader) connectNATS(ctx context.Context) (err error) {
-	if l.nc, err = l.dial(); err != nil {
+	var meanwhile sync.WaitGroup
+	meanwhile.Go(func() { l.startup.Do(func() { l.warnOfPublications(ctx, l.lease.Conn) }) })
+	l.nc, err = l.dial()
+	meanwhile.Wait()
+	if err != nil {
 		return fmt.Errorf("connect to NATS: %w", err)
 	}
 	if l.js, err = streams.Open(l.nc, l.cfg.APIPrefix); err != nil {
@@ -180,6 +185,24 @@ func (l *leader) connect(ctx context.Context, role string, params map[string]str
 	return postgres.Connect(ctx, db, role, params)
 }
 
+// connectTwo opens two connections concurrently. It returns both or neither.
+func (l *leader) connectTwo(ctx context.Context, roleA string, paramsA map[string]string, roleB string, paramsB map[string]string) (a, b *pgx.Conn, err error) {
+	var errB error
+	var other sync.WaitGroup
+	other.Go(func() { b, errB = l.connect(ctx, roleB, paramsB) })
+	a, err = l.connect(ctx, roleA, paramsA)
+	other.Wait()
+	switch {
+	case err == nil && errB == nil:
+		return a, b, nil
+	case err == nil:
+		postgres.Close(a)
+	case errB == nil:
+		postgres.Close(b)
+	}
+	return nil, nil, cmp.Or(err, errB)
+}
+
 // whileRenewing calls do, and renews the lease meanwhile: over a slow link, do can take longer than a lease lasts, and two
 // relays would take turns for ever.
 func (l *leader) whileRenewing(ctx context.Context, do func(context.Context) error) error {
@@ -202,14 +225,11 @@ func (l *leader) whileRenewing(ctx context.Context, do func(context.Context) err
 
 // assemble opens the leader's connections, and creates the components that use them.
 func (l *leader) assemble(ctx context.Context) error {
-	conn, err := l.Open(ctx, "upkeep", nil)
+	conn, bell, err := l.connectTwo(ctx, "upkeep", nil, "doorbell", map[string]string{"idle_session_timeout": "5min"})
 	if err != nil {
 		return err
 	}
-	bell, err := l.Open(ctx, "doorbell", map[string]string{"idle_session_timeout": "5min"})
-	if err != nil {
-		return err
-	}
+	l.conns = append(l.conns, conn, bell)
 	l.bell = doorbell.New(bell, l.cfg.FallbackPoll, l.m.Wakeup, l.lease.Wake)
 	l.bell.CommitTime = l.lease.CommitTime
 	if err := l.cfg.recordImports(ctx, conn); err != nil {
