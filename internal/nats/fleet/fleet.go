@@ -65,6 +65,7 @@ type Member struct {
 	server *natsserver.Disposable
 	own    address
 	tunnel *tunnel.Endpoint
+	spare  spare
 	// retryDirect is how often the direct route is tried while connections go through Postgres.
 	retryDirect time.Duration
 	// outOfReach is how long Dial tries the leader's address before reporting it as unreachable.
@@ -120,6 +121,7 @@ func (m *Member) Login() Login {
 
 // Close stops the member's server.
 func (m *Member) Close() error {
+	m.spare.drop()
 	return errors.Join(m.tunnel.Close(context.Background(), nil), m.server.Close())
 }
 

@@ -31,7 +31,7 @@ func (m *Member) Lead(ctx context.Context, epoch int64) error {
 	if err := m.server.Check(); err != nil {
 		return err
 	}
-	err := m.cfg.once(ctx, func(conn *pgx.Conn) error {
+	err := m.spare.use(ctx, m.cfg, func(conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, announceSQL, epoch, m.own.URL, m.own.Token, m.own.Certificate).Scan(nil)
 	})
 	if err == nil {
