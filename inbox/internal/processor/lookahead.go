@@ -39,7 +39,7 @@ type check struct {
 }
 
 // LookAhead checks waiting jobs in batches until p.Open is done, so that they can start without a query of their own. The size of
-// a batch is at most 1.5 times the number of jobs that have started since the previous batch.
+// a batch is at most twice the number of jobs that have started since the previous batch.
 func (p *Processor) LookAhead(ctx context.Context) {
 	l, needed := &p.ahead, make(chan struct{}, 1)
 	l.mu.Lock()
@@ -54,7 +54,7 @@ func (p *Processor) LookAhead(ctx context.Context) {
 			return
 		}
 		l.mu.Lock()
-		c := &check{began: time.Now(), copies: p.Queue.Upcoming(l.starts * 3 / 2), ended: map[uuid.UUID]bool{}}
+		c := &check{began: time.Now(), copies: p.Queue.Upcoming(2 * l.starts), ended: map[uuid.UUID]bool{}}
 		l.starts, l.next = 0, c
 		l.mu.Unlock()
 		if len(c.copies) < minAhead {
@@ -97,7 +97,7 @@ func (l *lookahead) apply(d *delivery.Delivery) bool {
 	}
 	found := c.copies[d]
 	delete(c.copies, d)
-	if found == nil || found.Finished || found.State != delivery.New || found.OnRecord() {
+	if found == nil || found.Finished || found.State != delivery.New {
 		return false
 	}
 	store.AdoptHistory(d, found)

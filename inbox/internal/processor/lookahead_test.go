@@ -22,7 +22,7 @@ func TestLookahead_ReplacesOneCheckOfAFirstAttemptFor80ms(t *testing.T) {
 		"published again":    func(_ *lookahead, d, _ *delivery.Delivery) { d.Env.Resend = "1" },
 		"redelivered":        func(_ *lookahead, d, _ *delivery.Delivery) { d.Meta.NumDelivered = 2 },
 		"paused":             func(_ *lookahead, _, loaded *delivery.Delivery) { loaded.State = delivery.OnHold },
-		"retry":              func(_ *lookahead, _, loaded *delivery.Delivery) { loaded.Attempt = 2 },
+		"with a history":     func(_ *lookahead, _, loaded *delivery.Delivery) { loaded.State = delivery.NotNow },
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			h := &delivery.Handler{Outside: true}

@@ -24,8 +24,10 @@ func (p *Permit) Ask(b *pgx.Batch) {
 
 const plainTurnsSQL = `SELECT id, rule, version FROM jetbox.plain_turns($1)`
 
-// LoadAhead is like Load, for copies of deliveries that will start soon, and that a Permit covers. It takes no turn, and reports a job
-// whose turn has to be taken as parked.
+var aheadFactsSQL = withLostFacts(`jetbox.ahead_facts($1, $2, $6)`)
+
+// LoadAhead is like Load, for copies of deliveries that will start soon, and that a Permit covers. It takes no turn and reads no history.
+// The state of a job that needs either is therefore not delivery.New.
 func (s Store) LoadAhead(b *pgx.Batch, copies []*delivery.Delivery) {
 	l := s.newLoad(copies)
 	if ds := delivery.Those(copies, (*delivery.Delivery).HasTurn); len(ds) > 0 {
@@ -36,5 +38,5 @@ func (s Store) LoadAhead(b *pgx.Batch, copies []*delivery.Delivery) {
 		Ask(b, ds, func(d *delivery.Delivery) { l.about(d).lostTurn, d.Rule = false, new(rule) }, []any{&rule.Pattern, &rule.Version}, plainTurnsSQL, delivery.IDs(ds))
 	}
 	l.calling = delivery.Those(copies, (*delivery.Delivery).RunsOutside)
-	l.read(b, copies)
+	l.readFacts(b, aheadFactsSQL)
 }
