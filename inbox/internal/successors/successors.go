@@ -22,6 +22,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/job/wildcard"
+	"github.com/jetboxhq/jetbox/internal/job/wire"
 )
 
 // Successors finds the waiting messages that may run directly after a message that has its turn.
@@ -139,9 +140,11 @@ const (
 )
 
 // ShowTurns queues a statement that publishes the prefetched messages among the deliveries that have run. These
-// messages came directly from Postgres, so the stream's other consumers would otherwise not receive them.
+// messages came directly from Postgres, so the stream's other consumers would otherwise not receive them. A work queue has no such
+// consumers, and only its messages have an origin.
 func (s *Successors) ShowTurns(b *pgx.Batch, ran []*delivery.Delivery) {
-	if along := delivery.Those(ran, func(d *delivery.Delivery) bool { return d.Head != nil }); len(along) > 0 {
+	along := delivery.Those(ran, func(d *delivery.Delivery) bool { return d.Head != nil && d.Head.Msg.Headers().Get(wire.OriginHeader) == "" })
+	if len(along) > 0 {
 		b.Queue(showTurnsSQL, delivery.IDs(along), s.Stream)
 	}
 }
