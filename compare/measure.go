@@ -161,7 +161,7 @@ func (t *trial) firstJob(ctx context.Context, s system, workers int) (setup, sta
 // elapsed is the wall-clock time of a step, and its CPU time in this process and in Postgres.
 type elapsed struct{ Wall, CPU time.Duration }
 
-// clock measures do.
+// clock calls do, and returns how long it took.
 func (t *trial) clock(ctx context.Context, do func() error) (elapsed, error) {
 	before, err := usage.PostgresCPU(ctx, t.db)
 	if err != nil {

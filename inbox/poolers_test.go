@@ -33,7 +33,7 @@ type reusingPooler struct {
 	idle []*pgconn.PgConn
 }
 
-// sessionStateSQL describes a session. It returns untouched for a session of a reusingPooler.
+// sessionStateSQL describes a session. Its result equals the constant untouched if no client has changed a reusingPooler's session.
 const (
 	sessionStateSQL = `SELECT concat_ws(' ', current_setting('work_mem'), current_setting('role'), nullif(current_setting('app.tenant', true), ''),
 	nullif(current_setting('enable_sort'), 'on'), to_regclass('staging'), (SELECT pg_listening_channels()), (SELECT name FROM pg_cursors WHERE is_holdable),
@@ -273,7 +273,7 @@ func TestWorker_GivesEachJobAnUntouchedSessionOfAFullPooler(t *testing.T) {
 	var isFull atomic.Bool
 	application, stop := context.WithCancel(t.Context())
 	defer stop()
-	testenv.Start(t, func(context.Context) error { // the application takes every place that becomes free
+	testenv.Start(t, func(context.Context) error { // the application takes every connection slot that becomes free
 		for wait.Sleep(application, time.Millisecond) {
 			conn, err := pgconn.Connect(application, bouncer.URL)
 			if isFull.Store(database.IsOutOfConnections(err)); err == nil {

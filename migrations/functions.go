@@ -84,7 +84,7 @@ const saveStateSQL = `
 CREATE OR REPLACE FUNCTION jetbox.schema_state() RETURNS json LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $state$ SELECT '%s'::json $state$`
 
 // define replaces the functions, views, triggers and defaults whose file has changed, all at once. It returns
-// the number of files. lock returns the statement that precedes the given SQL.
+// the number of files. lock returns the statement that runs before the given SQL, such as one that takes its locks in advance.
 func define(ctx context.Context, conn *pgx.Conn, lock func(sql string) string) (n int, err error) {
 	err = pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
 		if n, err = redefine(ctx, tx, lock); err != nil {

@@ -59,7 +59,7 @@ BEGIN
 	` + impatientSQL + ` -- for any other lock; the whole step is then retried
 END`
 
-// impatientSQL makes a transaction fail instead of waiting for a lock.
+// impatientSQL makes a transaction fail if it has to wait more than 10 ms for a lock.
 const impatientSQL = `SET LOCAL lock_timeout = '10ms';`
 
 // lockingStatement matches the start of a statement that locks existing relations. The first group captures the names of relations that

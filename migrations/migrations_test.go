@@ -75,7 +75,7 @@ func TestUp_ContinuesAnInstallationThatFailedPartway(t *testing.T) {
 	}
 	before, err := migrations.Up(ctx, db)
 	if before == 0 || err == nil || !strings.Contains(err.Error(), "the application has an object with this name") {
-		t.Fatalf("Up = %d, %v, want some files and the name that is taken", before, err)
+		t.Fatalf("Up = %d, %v, want some applied files and an error about the name that is taken", before, err)
 	}
 	if _, err := conn.Exec(ctx, `DROP TABLE jetbox.dead_letter`); err != nil {
 		t.Fatal(err)

@@ -31,8 +31,8 @@ EXCEPTION WHEN SQLSTATE 'JB999' THEN
 	NULL;
 END $$;
 
--- plain_turns is take_turns for a check ahead. It returns the messages among ids that have their turn, and whose start take_turns would
--- not have to record. The others are checked when they start.
+-- plain_turns replaces take_turns in a check ahead. It returns the messages among ids that have their turn, and whose start take_turns
+-- would not have to record. The others are checked when they start.
 CREATE OR REPLACE FUNCTION jetbox.plain_turns(ids uuid[]) RETURNS TABLE (id uuid, rule text, version bigint)
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN

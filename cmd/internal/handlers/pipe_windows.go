@@ -2,5 +2,5 @@ package handlers
 
 import "io"
 
-// polled returns in itself, because Windows cannot change the mode of an inherited pipe.
+// polled returns the reader unchanged, because Windows cannot change the mode of an inherited pipe.
 func polled(in io.Reader, _ io.Writer) (io.Reader, error) { return in, nil }

@@ -65,14 +65,14 @@ func (p *plan) CheckIfEarly() { p.mayBeEarly = true }
 // MayBeEarly reports whether the check that CheckIfEarly requests is still needed. Screen clears the request.
 func (p *plan) MayBeEarly() bool { return p.mayBeEarly }
 
-// CheckValid is how long after its check a job may start. No handler is called on an older check. A cancellation waits for 100 ms
-// (migrations/functions/ahead.sql), which leaves time for the call to reach its handler.
+// CheckValid is how long after its check a job may start without being checked again. A cancellation waits until 100 ms after the latest
+// check ahead (migrations/functions/ahead.sql), which leaves time for the call to reach its handler.
 const CheckValid = 80 * time.Millisecond
 
 // NoteCheck records when the message's history was loaded.
 func (p *plan) NoteCheck(at time.Time) { p.checkedAt = at }
 
-// DropCheck makes the message need a new check.
+// DropCheck invalidates the message's check, so that it has to be checked again before it starts.
 func (p *plan) DropCheck() { p.checkedAt = time.Time{} }
 
 // CheckedAt returns the time that NoteCheck has recorded.

@@ -50,7 +50,7 @@ func withoutCopies(batch []*delivery.Delivery) []*delivery.Delivery {
 // run records what a transaction has done with its messages. The messages in neither list are unstarted.
 type run struct {
 	started  []*delivery.Delivery // settled if the transaction has committed, and otherwise rolled back
-	returned []*delivery.Delivery // returned to the queue while a slow call was running, so another processor may have them
+	returned []*delivery.Delivery // returned to the queue while a slow call was running, so another processor may have taken them
 }
 
 // transactBatch runs ds in one transaction, and settles them if it commits.

@@ -9,17 +9,18 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 )
 
-// isLoneJob reports whether ds takes the path in this file. All other messages take the one in batch.go.
+// isLoneJob reports whether ds is a single job whose handler does not take batches. This file runs such jobs, and batch.go runs all others.
 func isLoneJob(ds []*delivery.Delivery) bool { return len(ds) == 1 && !ds[0].TakesBatches() }
 
-// errUnprepared means that a job was left unstarted, because it first needs what runAlone prepares, or is an external call.
+// errUnprepared means that a job was left unstarted, because it is an external call, or needs preparation by runAlone, such as
+// loading a large payload.
 var errUnprepared = errors.New("the job has not been prepared")
 
 // transactJob runs d in a transaction of its own, and settles it if that commits. If the handler fails, the transaction is rolled back,
 // and transactJob returns errUnrecorded.
 //
 // This is the path of almost every job. If the job has been checked ahead, its first round trip is the handler's first statement, which
-// includes the BEGIN. The last one records the job, commits, and resets the session.
+// usually includes the BEGIN. The last round trip records the job, commits, and resets the session.
 func (p *Processor) transactJob(ctx context.Context, mode transact.Mode, d *delivery.Delivery) error {
 	ds := []*delivery.Delivery{d}
 	t, release, err := p.begin(ctx, mode, ds)
@@ -64,8 +65,8 @@ func (p *Processor) processJob(ctx context.Context, d *delivery.Delivery) error 
 	return p.followChain(ctx, d)
 }
 
-// tryJob runs d without any preparation, which almost no job needs. It returns false if the caller has to pass d to runAlone, because it
-// does need some, or because its transaction has broken.
+// tryJob runs d without any preparation, which almost no job needs. It returns false if the caller has to pass d to runAlone, because d
+// needs preparation after all, or because its transaction has broken.
 func (p *Processor) tryJob(ctx context.Context, d *delivery.Delivery) (done bool, err error) {
 	switch err := p.transactJob(ctx, transact.Queued, d); {
 	case err == nil, errors.Is(err, transact.ErrHalt), errors.Is(err, errUnrecorded):

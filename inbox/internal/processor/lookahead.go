@@ -22,7 +22,7 @@ const (
 	minAhead   = 4 // a smaller batch would not save queries
 )
 
-// lookahead holds the histories that have been loaded for waiting jobs.
+// lookahead holds the results of checking waiting jobs ahead.
 type lookahead struct {
 	mu      sync.Mutex
 	needed  chan struct{} // signaled at the start of each job that is eligible for the lookahead
@@ -70,7 +70,7 @@ func (p *Processor) LookAhead(ctx context.Context) {
 	}
 }
 
-// checkAhead deletes the copies whose jobs may not rely on a check ahead, and loads the histories of the others.
+// checkAhead deletes the copies whose jobs must not be checked ahead, and checks the remaining ones.
 func (p *Processor) checkAhead(copies map[*delivery.Delivery]*delivery.Delivery) error {
 	var permit store.Permit
 	err := transact.PipelineWith(p.Open, p.Postgres.Pool, "", permit.Ask)
@@ -81,7 +81,7 @@ func (p *Processor) checkAhead(copies map[*delivery.Delivery]*delivery.Delivery)
 	return transact.PipelineWith(p.Open, p.Postgres.Pool, "", func(b *pgx.Batch) { p.Inbox.LoadAhead(b, slices.Collect(maps.Values(copies))) })
 }
 
-// apply copies the preloaded history to d if a recent check found d ready for its first attempt. It returns false if d needs
+// apply copies the result of a recent check to d if that check found d ready for its first attempt. It returns false if d needs
 // a check of its own.
 func (l *lookahead) apply(d *delivery.Delivery) bool {
 	if !d.MayBeCheckedAhead() {

@@ -44,8 +44,8 @@ const refreshEvery = time.Second
 
 // Objects below OID 16384 belong to Postgres itself.
 const (
-	// typesSQL returns a checksum of the isolation level, of the settings of the database and the role, of all domains and enums, and of the column types of the
-	// tables that are named in $1 or whose rows a function returns.
+	// typesSQL returns a checksum of the isolation level, of the settings of the database and the role, of all domains and enums,
+	// and of the column types of the tables that are named in $1 or whose rows a function returns.
 	typesSQL = `
 SELECT coalesce(sum(pg_catalog.hashtext(definition)), 0) FROM (
 	SELECT setconfig::text FROM pg_catalog.pg_db_role_setting WHERE (setrole = 0 OR pg_catalog.pg_get_userbyid(setrole) = session_user)

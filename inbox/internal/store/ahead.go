@@ -6,10 +6,10 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 )
 
-// A Permit says which jobs may rely on a check that is made ahead. migrations/functions/ahead.sql has the reasons.
+// A Permit says which jobs may be checked ahead. migrations/functions/ahead.sql explains the conditions.
 type Permit struct{ allowed, answersMatter bool }
 
-// Covers reports whether d may start without another check.
+// Covers reports whether d may be checked ahead.
 func (p Permit) Covers(d *delivery.Delivery) bool {
 	return p.allowed && (!p.answersMatter || !d.Handler.Outside || d.Handler.AnswersInTransaction)
 }
@@ -26,8 +26,8 @@ const plainTurnsSQL = `SELECT id, rule, version FROM jetbox.plain_turns($1)`
 
 var aheadFactsSQL = withLostFacts(`jetbox.ahead_facts($1, $2, $6)`)
 
-// LoadAhead is like Load, for copies of deliveries that will start soon, and that a Permit covers. It takes no turn and reads no history.
-// The state of a job that needs either is therefore not delivery.New.
+// LoadAhead is like Load, for copies of deliveries that will start soon, and that a Permit covers. It takes no turns, and only detects
+// whether a job has a history. A job that has one, or whose start has to be recorded, gets a state other than delivery.New.
 func (s Store) LoadAhead(b *pgx.Batch, copies []*delivery.Delivery) {
 	l := s.newLoad(copies)
 	if ds := delivery.Those(copies, (*delivery.Delivery).HasTurn); len(ds) > 0 {

@@ -21,14 +21,14 @@ func MayBeNew(ds []*delivery.Delivery) bool {
 	return d.IsFirstDelivery() && d.IsOriginal() && !d.Finished && !d.Noted && d.State == delivery.New && known && time.Since(enqueued) < 24*time.Hour
 }
 
-// isNewSQL adds to jetbox.is_new what startFactsSQL does for a message from another origin ($5), for one that needs a claim ($6), and for
-// an external call ($7).
+// isNewSQL calls jetbox.is_new, but returns false if the message is from another origin ($5), or needs a claim ($6) while answers are in
+// use. For an external call ($7), it also returns the lineage, as startFactsSQL does.
 const isNewSQL = `
 SELECT CASE WHEN jetbox.origin() <> $5 OR $6 AND jetbox.answers_are_used() THEN false ELSE jetbox.is_new($1, $2, $3, $4, false) END,
 	CASE WHEN $7 AND jetbox.answers_are_used() THEN jetbox.answer_lineage() END`
 
 // LoadIfNew is a cheap replacement for Load, for a job that satisfies MayBeNew. If the result is false after b has run, the caller has
-// to call Load after all.
+// to call Load as well.
 func (s Store) LoadIfNew(b *pgx.Batch, d *delivery.Delivery) (isNew *bool) {
 	resetHistory(d)
 	enqueued, _ := d.EnqueuedAt()

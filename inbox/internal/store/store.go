@@ -91,8 +91,8 @@ func (s Store) Record(b *pgx.Batch, ds []*delivery.Delivery, unanswered ...*deli
 
 // recordOneSQL is recordSQL for the usual transaction, which has one job. Without arrays, Postgres needs a third less time for it.
 //
-// The first condition gives the rest of the transaction the worker's role and settings. The second is the beginning of exclude_answers,
-// which has nothing more to do unless answers are in use or a cancellation is open.
+// The first condition gives the rest of the transaction the worker's role and settings. The second skips exclude_answers,
+// which is needed only if answers are in use or a cancellation is open.
 const recordOneSQL = `
 INSERT INTO jetbox.inbox (message_id, consumer, day, subject, result, ended_as)
 SELECT $2::uuid, $1, CASE WHEN $6::date BETWEEN current_date - 1 AND current_date + 1 OR $6 = '-infinity' THEN $6 ELSE jetbox.look_up_day($2) END, $3, $4::text::json, $5
@@ -104,8 +104,8 @@ WHERE CASE
 	ELSE pg_catalog.num_nulls(jetbox.exclude_answers($1, ARRAY[$2], ARRAY[$7])) >= 0 END
 RETURNING pg_catalog.set_config('lock_timeout', '0', true)`
 
-// RecordOne is like Record(b, {d}, d) for a message that is not shared. It also has the effect of database.OursForGoodSQL, and restores
-// role unless that is nil.
+// RecordOne is like Record(b, {d}, d) for a message that is not shared. It also has the effect of database.OursForGoodSQL, and
+// switches back to role if role is not nil.
 func (s Store) RecordOne(b *pgx.Batch, d *delivery.Delivery, role *string) {
 	b.Queue(recordOneSQL, s.Consumer, d.ID(), d.Subject(), d.Result, endedAs(d), idDay(d), d.Lineage, role)
 }

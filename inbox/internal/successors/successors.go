@@ -140,8 +140,8 @@ const (
 )
 
 // ShowTurns queues a statement that publishes the prefetched messages among the deliveries that have run. These
-// messages came directly from Postgres, so the stream's other consumers would otherwise not receive them. A work queue has no such
-// consumers, and only its messages have an origin.
+// messages came directly from Postgres, so the stream's other consumers would otherwise not receive them. It skips the messages of a
+// work queue, which has no such consumers. Only those messages have a wire.OriginHeader.
 func (s *Successors) ShowTurns(b *pgx.Batch, ran []*delivery.Delivery) {
 	along := delivery.Those(ran, func(d *delivery.Delivery) bool { return d.Head != nil && d.Head.Msg.Headers().Get(wire.OriginHeader) == "" })
 	if len(along) > 0 {

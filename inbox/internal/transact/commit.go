@@ -21,7 +21,7 @@ import (
 const preparedKey = "jetbox.prepared"
 
 // reclaimSQL restores the worker's role and the settings of its statements, for the rest of the transaction. Its last two columns are
-// the role before and afterwards.
+// the role before and after that change.
 var reclaimSQL = database.OursForGoodSQL + `, pg_catalog.current_setting('role'), pg_catalog.set_config('role', $1, true)`
 
 // Send sends statements that have to precede Commit, with the worker's own role and settings.
@@ -94,9 +94,10 @@ func (t *Transaction) Commit(ctx context.Context, record func(*pgx.Batch)) error
 	}
 }
 
-// CommitSuccess is like Commit, if the first statement that record queues is [store.Store.RecordOne]. That statement restores the worker's
-// role and settings itself, so the usual job needs no reclaimSQL. However, it starts with those that the handler has left. If they stop
-// it, Commit takes over, and records all further jobs of this handler.
+// CommitSuccess is like Commit, but the first statement that record queues must be [store.Store.RecordOne]. That statement restores the
+// worker's role and settings itself, so the usual job needs no reclaimSQL. However, it starts with the handler's role and settings. If
+// they make it fail, CommitSuccess falls back to Commit. It also uses Commit for a handler's first success, and for every job of a handler
+// that Commit has found to change the role.
 func (t *Transaction) CommitSuccess(ctx context.Context, record func(*pgx.Batch)) error {
 	if t.called == nil {
 		return t.Commit(ctx, record)
@@ -115,7 +116,7 @@ func (t *Transaction) CommitSuccess(ctx context.Context, record func(*pgx.Batch)
 	return err
 }
 
-// tryWithoutReclaiming returns false if Commit has to take over.
+// tryWithoutReclaiming records the job and commits without reclaimSQL. It returns false if the caller has to fall back to Commit.
 func (t *Transaction) tryWithoutReclaiming(ctx context.Context, record func(*pgx.Batch)) (done bool, err error) {
 	ctx, stop := t.postgres.Interruptible(ctx)
 	defer stop()

@@ -13,7 +13,8 @@ import (
 // Each transaction has a guard: two timeouts that make Postgres end it, and release its locks, if the worker is killed during a statement,
 // or is frozen or disconnected between statements. They do not override settings that are already configured for the database.
 
-// guard is what the worker has to know about a session. A reset restores all of it, so a direct connection reads it only once.
+// guard holds the session's user, role and settings, which the worker needs to set those timeouts and to undo a handler's changes. A reset
+// restores all of them, so they are read only once on a direct connection.
 type guard struct {
 	readAt        time.Time
 	user, role    string
@@ -51,7 +52,7 @@ func knownGuard(conn *pgx.Conn) *guard {
 	return g
 }
 
-// queueGuard queues the statement that follows BEGIN. If t.guard is nil, that statement also reads it.
+// queueGuard queues the statement that follows BEGIN. If t.guard is nil, that statement also reads the guard from the session.
 func (t *Transaction) queueGuard(b *pgx.Batch) {
 	idle := strconv.FormatInt(min(t.postgres.LongestCall.Milliseconds()+idleMargin.Milliseconds(), math.MaxInt32), 10)
 	if g := t.guard; g != nil {

@@ -12,10 +12,10 @@ import (
 // argument in the middle of a batch, and a handler's mistake would then look like an outage. The arguments are therefore encoded once
 // beforehand, for which Postgres has to describe each query.
 type joinable struct {
-	described map[string]*pgconn.StatementDescription // has nil for a query that Postgres has rejected
+	described map[string]*pgconn.StatementDescription // the value is nil if Postgres has rejected the query
 }
 
-// maxDescribed limits the memory for handlers that build their SQL from values.
+// maxDescribed limits the size of the cache, because a handler may build different SQL for each job.
 const maxDescribed = 512
 
 func (j *joinable) accepts(ctx context.Context, conn *pgx.Conn, q *pgx.QueuedQuery) bool {

@@ -18,10 +18,10 @@ type lazyTx struct {
 	opening  func(*pgx.Batch) // queues BEGIN and the statements that belong to it
 	joinable *joinable        // if nil, BEGIN is always sent first
 	tx       pgx.Tx           // nil until BEGIN has been sent
-	err      error            // why BEGIN has failed
+	err      error            // the error of BEGIN, if it has failed
 }
 
-// beginTimeout limits a BEGIN that is sent by itself. The handler's context is unsuitable, because some methods have none.
+// beginTimeout limits a BEGIN that is sent by itself. The handler's context cannot do that, because some methods of pgx.Tx take no context.
 const beginTimeout = 15 * time.Second
 
 // begun returns the real transaction, and begins it if necessary. If that fails, the connection is closed, so nothing can run on it.
@@ -116,7 +116,7 @@ func (l *lazyTx) Rollback(ctx context.Context) error        { return l.begun(ctx
 func (l *lazyTx) LargeObjects() pgx.LargeObjects            { return l.begun(context.Background()).LargeObjects() }
 func (l *lazyTx) Conn() *pgx.Conn                           { return l.begun(context.Background()).Conn() }
 
-// joinedResults keeps the real transaction from a handler, which could otherwise commit it.
+// joinedResults hides the real transaction from a handler, which could otherwise commit it.
 type joinedResults struct{ pgx.BatchResults }
 
 func (joinedResults) Tx() pgx.Tx { return nil }

@@ -127,7 +127,7 @@ func (r *recorder) Write(messages []byte) (int, error) {
 	return len(messages), nil
 }
 
-// addRows adds to the input of the running COPY, unless that has already failed.
+// addRows appends rows to the input of the running COPY, unless that COPY has already failed.
 func (r *recorder) addRows(rows []byte) {
 	if len(r.sent) > r.succeeded {
 		s := &r.sent[len(r.sent)-1]
@@ -144,8 +144,8 @@ var pgxOwn = []string{
 	"github.com/jackc/pgx/v5/pgconn.(*PgConn).Ping",
 }
 
-// isSentByPgx reports whether one of pgxOwn is among its callers. The text of a statement cannot tell, because it varies with the
-// versions of pgx and Postgres.
+// isSentByPgx reports whether one of pgxOwn is among its callers. Matching the text of a statement would be unreliable, because
+// it varies with the versions of pgx and Postgres.
 func isSentByPgx() bool {
 	var callers [32]uintptr
 	frames := runtime.CallersFrames(callers[:runtime.Callers(0, callers[:])])

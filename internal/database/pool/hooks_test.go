@@ -83,7 +83,7 @@ func TestSession_DoesNotRepeatTheStatementsOfPgxItself(t *testing.T) {
 
 func TestSession_RepeatsACopyWithItsRows(t *testing.T) {
 	t.Parallel()
-	const many = 20_000 // several messages
+	const many = 20_000 // enough rows for several protocol messages
 	cfg := testenv.Database(t).Config()
 	cfg.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error {
 		if _, err := conn.Exec(ctx, `CREATE TEMP TABLE rate (percent int)`); err != nil {

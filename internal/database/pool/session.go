@@ -19,7 +19,7 @@ import (
 //   - A pooler in session mode has applied settings of its own, which are restored too.
 //   - Behind a pooler in transaction mode, the connection is closed inside a transaction after the reset.
 //
-// A pooler's other clients must get neither what a handler has left, nor a session without the custom settings of PgBouncer's
+// A pooler's other clients must not see a handler's changes to a session, and must not lose the custom settings of PgBouncer's
 // connect_query. So a reset is always committed, and a connection is closed only inside a later transaction. PgBouncer then ends
 // the session. PgDog and PgCat roll back and reuse it.
 //
@@ -31,7 +31,7 @@ type Session struct {
 	pooled   bool
 	shared   bool // the pooler is in transaction mode
 
-	lent [2]string // restores the settings and role that the session had at the start of the transaction, if shared is true
+	lent [2]string // statements that restore the session's settings and role from the start of the transaction, if shared is true
 }
 
 const sessionKey = "jetbox.handlers"

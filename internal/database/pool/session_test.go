@@ -44,7 +44,7 @@ func TestSession_IsNotPassedOnByPgBouncerAfterAFailedReset(t *testing.T) {
 			if fail(t, conn, session); !conn.IsClosed() {
 				t.Fatal("the connection is still open")
 			}
-			for range 10 { // each client has another session
+			for range 10 { // each client has a different session
 				other, err := pgx.Connect(t.Context(), bouncer.URL+"&default_query_exec_mode=exec")
 				if err != nil {
 					t.Fatal(err)

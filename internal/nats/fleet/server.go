@@ -121,7 +121,7 @@ func (m *Member) claimStore() error {
 	defer cancel()
 	var owner streams.Owner
 	var lineage, table string
-	m.spare.drop() // it may lead to a database that has been replaced
+	m.spare.drop() // the spare connection may lead to a database that has been replaced
 	err := m.spare.use(ctx, m.cfg, func(conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, identitySQL).Scan(&owner.Installation, &lineage, &table)
 	})

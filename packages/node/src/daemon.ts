@@ -30,7 +30,7 @@ export interface Daemon {
   /** Resolves when the process has exited, and rejects if it has failed. */
   exited: Promise<void>
   send(line: string): void
-  /** Like `send`, but the line shares its write with the others of this turn of the event loop. A crash may lose it. */
+  /** Like `send`, but writes all lines of this event loop iteration together. A crash may lose the line. */
   sendSoon(line: string): void
 }
 

@@ -45,8 +45,8 @@ const answerSQL = (declined: boolean): string =>
   set_config('${mayCommit}', 'yes', true) AS ready
   WHERE jetbox.check_transaction($4::text::xid8)`
 /**
- * Like roleSQL and answerSQL, for a job without a result. Postgres plans this for each job, so it has no needless query or cast.
- * It does not set `mayCommit`, which only drivers without `Finish` read.
+ * Like roleSQL and answerSQL, for a job without a result. Postgres plans this for each job, so it avoids needless
+ * queries and casts. It does not set `mayCommit`, which only drivers without `Finish` read.
  */
 const finishSQL = (declined: boolean): string =>
   `SET LOCAL role = $1; SELECT jetbox.finish_job($2, $3, ${declined ? 'jetbox.declined' : ''}('null'::json))

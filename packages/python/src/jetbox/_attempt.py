@@ -37,7 +37,7 @@ _COMMITTED = "SELECT current_setting('jetbox.committed', true)"
 _RESTORE = "SELECT set_config('role', %s::text, true)"
 _CHECK = "jetbox.check_transaction(%s::text::xid8)"
 _ANSWER = f"SELECT jetbox.finish_job(%s::text::uuid, %s::text, {{result}})::text WHERE {_CHECK}"
-# _RESTORE and _ANSWER with literals. Postgres plans a script for each job, so it has no needless query or cast.
+# _RESTORE and _ANSWER with literals. Postgres plans a script for each job, so this avoids needless queries and casts.
 _FINISH = "SET LOCAL role = %s; SELECT jetbox.finish_job(%s, %s, {result}) WHERE jetbox.check_transaction(%s)"
 
 

@@ -32,7 +32,7 @@ _LONG_WAIT = 3  # seconds
 class CommitFailed(Exception):
     """Carries the error of a script's COMMIT to the end of its transaction block, which raises that error.
 
-    On the way there, the error of a deferred constraint could be mistaken for one of jetbox's own statements.
+    Without this wrapper, the error of a deferred constraint could be mistaken for an error of jetbox's own statements.
     """
 
     def __init__(self, error: Exception) -> None:

@@ -134,7 +134,7 @@ class DjangoDatabase(Adapter):
         return _run_script(connections[self.alias], sql, params, is_last=False)
 
     async def _last_script(self, tx: None, sql: str, params: Params) -> list[str]:
-        """Django's own commit then finds nothing to send, but still runs the on_commit callbacks."""
+        """Send COMMIT too, if possible. Django's own commit then sends nothing, but still runs on_commit callbacks."""
         return _run_script(connections[self.alias], sql, params, is_last=True)
 
     def _inlines_parameters(self) -> bool:
