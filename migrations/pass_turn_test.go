@@ -20,7 +20,7 @@ func orderedPair(t *testing.T) (db *pgxpool.Pool, first, second string) {
 	return db, first, second
 }
 
-func TestPassTurn_SaysWhetherTheNextJobNeedsACheckOrLeavesItToTheRelay(t *testing.T) {
+func TestPassTurn_ChecksTheNextJob(t *testing.T) {
 	t.Parallel()
 	for sql, want := range map[string]string{
 		`SELECT $1::uuid`: "new",
@@ -36,6 +36,15 @@ func TestPassTurn_SaysWhetherTheNextJobNeedsACheckOrLeavesItToTheRelay(t *testin
 		if holders := ask[string](t, db, `SELECT string_agg(message_id::text, ' ') FROM jetbox.waiting WHERE turn_at IS NOT NULL`); got != want || holders != second {
 			t.Errorf("after %s, the next job is %q, and the turn is with %s; want %q and %s", sql, got, holders, want, second)
 		}
+	}
+}
+
+func TestPassTurn_MakesCancellationsWaitForItsCheck(t *testing.T) {
+	t.Parallel()
+	db, first, _ := orderedPair(t)
+	must(t, db, `SELECT jetbox.pass_turn('worker', $1, $1, 'JOBS', '', '1 minute', true)`, first)
+	if !ask[bool](t, db, `SELECT pg_sequence_last_value('jetbox.last_check_ahead') IS NOT NULL`) {
+		t.Error("the check has left no mark")
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-func TestLoadIfNew_LeavesEveryJobWithAFactToLoad(t *testing.T) {
+func TestLoadIfNew_ReturnsFalseIfPostgresKnowsTheJob(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
 	const tookOver = `INSERT INTO jetbox.consumer (stream, name, queue, took_over_at) VALUES ('JOBS', 'worker', true, now())`

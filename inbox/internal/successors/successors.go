@@ -143,7 +143,9 @@ const (
 // messages came directly from Postgres, so the stream's other consumers would otherwise not receive them. It skips the messages of a
 // work queue, which has no such consumers. Only those messages have a wire.OriginHeader.
 func (s *Successors) ShowTurns(b *pgx.Batch, ran []*delivery.Delivery) {
-	along := delivery.Those(ran, func(d *delivery.Delivery) bool { return d.Head != nil && d.Head.Msg.Headers().Get(wire.OriginHeader) == "" })
+	along := delivery.Those(ran, func(d *delivery.Delivery) bool {
+		return d.Head != nil && d.Head.Msg.Headers().Get(wire.OriginHeader) == ""
+	})
 	if len(along) > 0 {
 		b.Queue(showTurnsSQL, delivery.IDs(along), s.Stream)
 	}
