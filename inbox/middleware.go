@@ -71,7 +71,9 @@ func (m Middleware) wrap(inner delivery.CallFunc, outside bool) delivery.CallFun
 	return func(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]*string, error) {
 		c := Call{Messages: delivery.Column(ds, rawMessage)}
 		if !outside {
-			c.Tx = handlerTx{tx}
+			lent := lend(tx)
+			defer lent.end()
+			c.Tx = lent
 		}
 		results := make([]*string, len(ds))
 		var failure error
