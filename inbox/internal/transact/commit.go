@@ -211,7 +211,7 @@ func (t *Transaction) Undo(ctx context.Context, ds []*delivery.Delivery, err err
 	if t.called != nil && errors.Is(err, verdict.ErrRecord) && database.Code(err) == "25006" && writable() {
 		return errMadeReadOnly
 	}
-	o := verdict.OutageOf(err, conn.IsClosed(), writable)
+	o := verdict.OutageOf(err, conn.IsClosed() && !t.isHandlersDeadline(err), writable)
 	if o == nil || errors.Is(err, verdict.ErrLocked) {
 		return err
 	}
@@ -221,4 +221,10 @@ func (t *Transaction) Undo(ctx context.Context, ds []*delivery.Delivery, err err
 		}
 	}
 	return o
+}
+
+// isHandlersDeadline reports whether a context of the handler's own has ended one of its statements. pgx then closes the connection,
+// although Postgres has not failed.
+func (t *Transaction) isHandlersDeadline(err error) bool {
+	return t.Culprit != nil && (t.lazy == nil || t.lazy.err == nil) && (errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled))
 }
