@@ -112,7 +112,7 @@ func TestRun_NeedsAFixedNumberOfStatementsForOneJob(t *testing.T) {
 	for _, want := range []struct {
 		subject                string
 		statements, roundTrips int
-	}{{"jobs.call", 3, 2}, {"jobs.tx", 5, 3}, {"jobs.sql", 5, 3}} {
+	}{{"jobs.call", 2, 2}, {"jobs.tx", 4, 3}, {"jobs.sql", 4, 3}} {
 		// A job needs more statements if it is the first one on its connection, or if a periodic check is due.
 		testenv.Eventually(t, fmt.Sprintf("a job with %+v", want), func() bool {
 			id := testenv.Value[string](t, db, `SELECT jetbox.enqueue($1, '1')::text`, want.subject)
