@@ -114,7 +114,8 @@ func (l *lazyTx) Begin(ctx context.Context) (pgx.Tx, error) { return l.begun(ctx
 func (l *lazyTx) Commit(ctx context.Context) error          { return l.begun(ctx).Commit(ctx) }
 func (l *lazyTx) Rollback(ctx context.Context) error        { return l.begun(ctx).Rollback(ctx) }
 func (l *lazyTx) LargeObjects() pgx.LargeObjects            { return l.begun(context.Background()).LargeObjects() }
-func (l *lazyTx) Conn() *pgx.Conn                           { return l.begun(context.Background()).Conn() }
+
+func (l *lazyTx) Conn() *pgx.Conn { return l.begun(context.Background()).Conn() }
 
 // joinedResults hides the real transaction from a handler, which could otherwise commit it.
 type joinedResults struct{ pgx.BatchResults }
