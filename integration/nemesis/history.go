@@ -129,11 +129,14 @@ func follows(reached map[string]int64, m jetstream.Msg) bool {
 	return ok
 }
 
-// uncommittedSQL counts messages whose ack was there before the commit.
+// uncommittedSQL counts messages whose ack was there before the commit. A job that fails is acknowledged once Postgres has its retry.
+// The transaction that stored the retry has left no row, so the time of the first failure stands in for its commit.
 const uncommittedSQL = `
 SELECT count(*) FROM unnest($1::uuid[], $2::timestamptz[]) AS a (id, at)
 LEFT JOIN jetbox.inbox i ON i.message_id = a.id
-WHERE NOT coalesce(pg_xact_commit_timestamp(i.xmin) <= a.at, false)`
+WHERE NOT coalesce(pg_xact_commit_timestamp(i.xmin) <= a.at, false)
+	AND NOT EXISTS (SELECT FROM jetbox.past_failure f WHERE f.message_id = a.id AND f.failed_at <= a.at)
+	AND NOT EXISTS (SELECT FROM jetbox.dead_letter d, jsonb_array_elements(d.errors) e WHERE d.message_id = a.id AND (e ->> 'at')::timestamptz <= a.at)`
 
 // spoilsTimes reports whether what a server says of the times cannot be compared:
 // sequences stand for one message before a rollback, and another after it; Postgres'
